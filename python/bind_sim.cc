@@ -74,7 +74,7 @@ class Watch {
     is_stopped_ = true;
   }
 
-  lab::RunCounter counter_;
+  experiments::RunCounter counter_;
   const std::thread::id caller_ = std::this_thread::get_id();
   std::optional<nb::python_error> interrupt_;
   std::atomic<bool> is_stopped_ = false;
@@ -85,16 +85,17 @@ using Named = std::tuple<std::string, std::optional<nb::callable>>;
 // A file, or "" for the example; and settings, "a.b=value".
 using Config = std::optional<std::tuple<std::string, std::vector<std::string>>>;
 
-lab::Training training_of(const launch::ConfigArgs& args) {
-  const auto loaded = args.config.empty() ? lab::example_config(args) : lab::load_task(args);
+experiments::Training training_of(const launch::ConfigArgs& args) {
+  const auto loaded =
+      args.config.empty() ? experiments::example_config(args) : experiments::load_task(args);
   if (!loaded) {
     Error error = loaded.error();
     constexpr std::string_view kOption = "--set ";
     if (error.where.starts_with(kOption)) error.where.replace(0, kOption.size(), "train: ");
     raise(error);
   }
-  auto training = lab::training_of(*loaded, args, [](const store::RunSpec& its) {
-    return Result<lab::MakeSources>(
+  auto training = experiments::training_of(*loaded, args, [](const store::RunSpec& its) {
+    return Result<experiments::MakeSources>(
         fail(Code::InvalidArgument,
              cat(its.model.name, " needs LibTorch, which the simulator in Python lacks"),
              "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",
@@ -103,15 +104,16 @@ lab::Training training_of(const launch::ConfigArgs& args) {
   return value_of(std::move(training));
 }
 
-lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named>& candidates,
-                        const Config& train, std::optional<std::uint64_t> steps,
-                        std::optional<double> seconds, std::uint64_t seeds, std::uint64_t seed) {
-  lab::Experiment experiment{.cluster = cluster,
-                             .steps = steps,
-                             .seconds = seconds,
-                             .first_seed = seed,
-                             .seeds = seeds,
-                             .pushes = true};
+experiments::Comparison compare(const experiments::ClusterSpec& cluster,
+                                const std::vector<Named>& candidates, const Config& train,
+                                std::optional<std::uint64_t> steps, std::optional<double> seconds,
+                                std::uint64_t seeds, std::uint64_t seed) {
+  experiments::Experiment experiment{.cluster = cluster,
+                                     .steps = steps,
+                                     .seconds = seconds,
+                                     .first_seed = seed,
+                                     .seeds = seeds,
+                                     .pushes = true};
   bool has_python_policy = false;
   for (const auto& [name, make] : candidates) {
     experiment.candidates.push_back({.policy = name});
@@ -125,7 +127,7 @@ lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named
   }
   Watch watch(candidates.size() * seeds);
   experiment.progress = [&watch](double share) { watch.progress(share); };
-  const auto run = [&] { return lab::compare(experiment, lab::machine_of(0)); };
+  const auto run = [&] { return experiments::compare(experiment, experiments::machine_of(0)); };
   const auto compared = has_python_policy ? watch.here(run) : watch.aside(run);
   if (compared && compared->policies.empty()) raise(compared->failed.front().error);
   return value_of(compared);
@@ -133,61 +135,66 @@ lab::Comparison compare(const lab::ClusterSpec& cluster, const std::vector<Named
 
 // A column of all pushes of a policy, as bytes that NumPy reads.
 template <typename T>
-nb::bytes column(const std::vector<lab::PushRecord>& pushes, T lab::PushRecord::*field) {
+nb::bytes column(const std::vector<experiments::PushRecord>& pushes,
+                 T experiments::PushRecord::*field) {
   std::vector<T> values;
   values.reserve(pushes.size());
-  for (const lab::PushRecord& push : pushes) values.push_back(push.*field);
+  for (const experiments::PushRecord& push : pushes) values.push_back(push.*field);
   return nb::bytes(values.data(), values.size() * sizeof(T));
 }
 
 // Returns the index and the error of each policy that has no metrics.
-std::vector<std::tuple<std::size_t, std::string>> failed_of(const lab::Comparison& comparison) {
+std::vector<std::tuple<std::size_t, std::string>> failed_of(
+    const experiments::Comparison& comparison) {
   std::vector<std::tuple<std::size_t, std::string>> failed;
-  for (const lab::FailedPolicy& each : comparison.failed) {
+  for (const experiments::FailedPolicy& each : comparison.failed) {
     failed.emplace_back(each.candidate, to_string(each.error));
   }
   return failed;
 }
 
-nb::dict pushes_of(const lab::Comparison& comparison, std::size_t policy) {
-  const std::vector<lab::PushRecord>& pushes = comparison.policies.at(policy).pushes;
+nb::dict pushes_of(const experiments::Comparison& comparison, std::size_t policy) {
+  const std::vector<experiments::PushRecord>& pushes = comparison.policies.at(policy).pushes;
   nb::dict columns;
-  columns["worker"] = column(pushes, &lab::PushRecord::worker);
-  columns["step"] = column(pushes, &lab::PushRecord::step);
-  columns["start"] = column(pushes, &lab::PushRecord::start);
-  columns["end"] = column(pushes, &lab::PushRecord::end);
-  columns["applied"] = column(pushes, &lab::PushRecord::applied);
-  columns["version"] = column(pushes, &lab::PushRecord::version);
-  columns["staleness"] = column(pushes, &lab::PushRecord::staleness);
+  columns["worker"] = column(pushes, &experiments::PushRecord::worker);
+  columns["step"] = column(pushes, &experiments::PushRecord::step);
+  columns["start"] = column(pushes, &experiments::PushRecord::start);
+  columns["end"] = column(pushes, &experiments::PushRecord::end);
+  columns["applied"] = column(pushes, &experiments::PushRecord::applied);
+  columns["version"] = column(pushes, &experiments::PushRecord::version);
+  columns["staleness"] = column(pushes, &experiments::PushRecord::staleness);
   return columns;
 }
 
 }  // namespace
 
 void bind_sim(nb::module_& module) {
-  nb::class_<lab::ClusterSpec>(
+  nb::class_<experiments::ClusterSpec>(
       module, "Cluster", "Who computes how fast, over which links, and when who comes and goes.")
-      .def_ro("name", &lab::ClusterSpec::name)
-      .def_ro("doc", &lab::ClusterSpec::doc)
-      .def_ro("servers", &lab::ClusterSpec::servers)
-      .def_prop_ro("workers", [](const lab::ClusterSpec& self) { return self.workers.size(); })
-      .def("__repr__", [](const lab::ClusterSpec& self) {
+      .def_ro("name", &experiments::ClusterSpec::name)
+      .def_ro("doc", &experiments::ClusterSpec::doc)
+      .def_ro("servers", &experiments::ClusterSpec::servers)
+      .def_prop_ro("workers",
+                   [](const experiments::ClusterSpec& self) { return self.workers.size(); })
+      .def("__repr__", [](const experiments::ClusterSpec& self) {
         return cat("<cluster ", self.name, ": ", self.workers.size(), " workers>");
       });
   module.def("profiles", [] {
-    const auto profiles = lab::profiles();
-    return std::vector<lab::ClusterSpec>(profiles.begin(), profiles.end());
+    const auto profiles = experiments::profiles();
+    return std::vector<experiments::ClusterSpec>(profiles.begin(), profiles.end());
   });
-  module.def("equal_cluster", &lab::equal_cluster);
+  module.def("equal_cluster", &experiments::equal_cluster);
   module.def("parse_cluster", [](const std::string& text, const std::string& where) {
-    return value_of(lab::parse_cluster(text, where));
+    return value_of(experiments::parse_cluster(text, where));
   });
   module.def("cluster_of_run", [](const std::string& text, const std::string& where) {
     std::istringstream lines(text);
-    return value_of(lab::cluster_of_run(lines, where));
+    return value_of(experiments::cluster_of_run(lines, where));
   });
-  nb::class_<lab::Comparison>(module, "Result")
-      .def_prop_ro("json", [](const lab::Comparison& self) { return lab::to_json(self).dump(); })
+  nb::class_<experiments::Comparison>(module, "Result")
+      .def_prop_ro(
+          "json",
+          [](const experiments::Comparison& self) { return experiments::to_json(self).dump(); })
       .def_prop_ro("failed", &failed_of)
       .def("pushes", &pushes_of);
   module.def("compare", &compare, nb::arg("cluster"), nb::arg("candidates"),

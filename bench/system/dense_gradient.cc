@@ -13,9 +13,9 @@
 
 using namespace paceline;
 
-std::shared_ptr<train::Dataset> noise(std::int64_t features, std::int64_t classes,
-                                      std::size_t samples) {
-  auto data = std::make_shared<train::Dataset>(train::Dataset{
+std::shared_ptr<trainers::Dataset> noise(std::int64_t features, std::int64_t classes,
+                                         std::size_t samples) {
+  auto data = std::make_shared<trainers::Dataset>(trainers::Dataset{
       .shape = {1, 1, features}, .classes = classes, .mean = {0.5F}, .deviation = {0.3F}});
   Rng rng(1);
   data->images.resize(samples * static_cast<std::size_t>(features));
@@ -38,7 +38,7 @@ int main(int argc, char** argv) {
   }
   const std::size_t batch = std::stoul(argv[4]);
   const auto data = noise(std::stol(argv[2]), std::stol(argv[3]), batch);
-  const auto source = train::make_native(argv[1], data, data, 1).value().gradients;
+  const auto source = trainers::make_native(argv[1], data, data, 1).value().gradients;
   std::vector<float> parameters(source->parameter_count());
   std::vector<float> gradient(parameters.size());
   source->initial_parameters(parameters);

@@ -2,7 +2,7 @@
 // checkpoint.py times its checkpoints.
 #include "paceline/trainers/libtorch/worker_main.h"
 
-using namespace paceline::train;
+using namespace paceline::trainers;
 
 Task make(const RunInfo& run) {
   torch::manual_seed(run.seed);

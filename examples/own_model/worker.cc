@@ -1,7 +1,7 @@
 // A custom worker that classifies points as inside or outside a circle. run.toml selects it.
 #include "paceline/trainers/libtorch/worker_main.h"
 
-using namespace paceline::train;
+using namespace paceline::trainers;
 
 Task make(const RunInfo& run) {
   torch::manual_seed(run.seed);  // same initialization on all workers

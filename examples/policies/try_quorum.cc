@@ -12,18 +12,18 @@ using namespace paceline;
 namespace {
 
 // The program is single-threaded.
-const lab::Machine kMachine{
+const experiments::Machine kMachine{
     .run_all =
         [](std::size_t count, const std::function<void(std::size_t)>& work) {
           for (std::size_t i = 0; i < count; ++i) work(i);
         },
     .processor_seconds = [] { return static_cast<double>(std::clock()) / CLOCKS_PER_SEC; }};
 
-lab::ClusterSpec profile(std::string_view name) {
-  for (const lab::ClusterSpec& cluster : lab::profiles()) {
+experiments::ClusterSpec profile(std::string_view name) {
+  for (const experiments::ClusterSpec& cluster : experiments::profiles()) {
     if (cluster.name == name) return cluster;
   }
-  return lab::equal_cluster(8);
+  return experiments::equal_cluster(8);
 }
 
 int fail_with(const Error& error) {
@@ -38,13 +38,14 @@ int main() {
   if (const Status kept = sync::check_contract(make); !kept) return fail_with(kept.error());
   std::puts("the contract is kept");
 
-  const lab::Experiment experiment{.cluster = profile("one_slow_of_eight"),
-                                   .candidates = {{"bsp", {}}, {"quorum:1", make}, {"asp", {}}},
-                                   .steps = 200};
-  const auto comparison = lab::compare(experiment, kMachine);
+  const experiments::Experiment experiment{
+      .cluster = profile("one_slow_of_eight"),
+      .candidates = {{"bsp", {}}, {"quorum:1", make}, {"asp", {}}},
+      .steps = 200};
+  const auto comparison = experiments::compare(experiment, kMachine);
   if (!comparison) return fail_with(comparison.error());
-  for (const lab::PolicyOutcome& policy : comparison->policies) {
-    const lab::Outcome& outcome = policy.outcomes.front();
+  for (const experiments::PolicyOutcome& policy : comparison->policies) {
+    const experiments::Outcome& outcome = policy.outcomes.front();
     const double rate = outcome.batches_per_second;
     const std::string bar(static_cast<std::size_t>(2.5 * rate), '#');
     std::printf("%-10s %5.2f batches/s  %s\n", policy.policy.c_str(), rate, bar.c_str());

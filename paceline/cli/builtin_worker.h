@@ -15,7 +15,7 @@ namespace paceline::cli {
 // only if their files have not changed meanwhile.
 class SourceOnPartitions final : public core::GradientSource {
  public:
-  SourceOnPartitions(std::unique_ptr<core::GradientSource> model, train::TrainingSet data)
+  SourceOnPartitions(std::unique_ptr<core::GradientSource> model, trainers::TrainingSet data)
       : model_(std::move(model)), data_(std::move(data)) {}
 
   std::uint64_t parameter_count() const override { return model_->parameter_count(); }
@@ -31,13 +31,13 @@ class SourceOnPartitions final : public core::GradientSource {
 
  private:
   std::unique_ptr<core::GradientSource> model_;
-  train::TrainingSet data_;
+  trainers::TrainingSet data_;
 };
 
 // An evaluation that counts only if the files of the test set have not changed.
 class CheckedEvaluation final : public core::Evaluation {
  public:
-  CheckedEvaluation(std::unique_ptr<core::Evaluation> model, train::Examples data)
+  CheckedEvaluation(std::unique_ptr<core::Evaluation> model, trainers::Examples data)
       : model_(std::move(model)), data_(std::move(data)) {}
 
   std::uint64_t parameter_count() const override { return model_->parameter_count(); }
@@ -48,18 +48,18 @@ class CheckedEvaluation final : public core::Evaluation {
 
  private:
   std::unique_ptr<core::Evaluation> model_;
-  train::Examples data_;
+  trainers::Examples data_;
 };
 
 // The main function of both workers for the built-in models. The functions have the signatures of
-// train::native_source() and native_evaluation(). A process opens only its half of the data.
+// trainers::native_source() and native_evaluation(). A process opens only its half of the data.
 template <typename MakeSource, typename MakeEvaluation>
 int run_builtin_worker(int argc, char** argv, MakeSource make_source,
                        MakeEvaluation make_evaluation) {
   const auto worker = [&](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
-    const auto data = train::describe_data(config.data);
+    const auto data = trainers::describe_data(config.data);
     if (!data) return fail(data.error());
-    const auto set = train::open_training_set(config);
+    const auto set = trainers::open_training_set(config);
     if (!set) return fail(set.error());
     auto model = make_source(config.model.name, set->examples, config.run.seed);
     if (!model) return fail(model.error());
@@ -71,7 +71,7 @@ int run_builtin_worker(int argc, char** argv, MakeSource make_source,
   };
   const auto evaluator =
       [&](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
-    const auto examples = train::open_test_set(config.data);
+    const auto examples = trainers::open_test_set(config.data);
     if (!examples) return fail(examples.error());
     auto model = make_evaluation(config.model.name, *examples);
     if (!model) return fail(model.error());

@@ -32,11 +32,11 @@ struct Preview {
   std::uint64_t parameters = 0;
   std::uint64_t pushes = 0;
   double epochs = 0;
-  std::uint64_t server_bytes = 0;       // The host's memory beside its workers.
-  std::uint64_t worker_bytes = 0;       // Each worker's memory beside its libraries and one batch.
-  std::optional<train::DataInfo> data;  // Empty for a user's own program.
+  std::uint64_t server_bytes = 0;  // The host's memory beside its workers.
+  std::uint64_t worker_bytes = 0;  // Each worker's memory beside its libraries and one batch.
+  std::optional<trainers::DataInfo> data;  // Empty for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
-  std::unique_ptr<core::ps::GradientCode> code;  // Null without a code.
+  std::unique_ptr<parameter_server::GradientCode> code;  // Null without a code.
 };
 
 // A C++ worker has its own weights and gradients, and may keep the training set in memory.
@@ -62,16 +62,16 @@ Result<Preview> make_preview(const store::RunSpec& config) {
   }
   // A script's code may need workers that join later. With partitions, the run forms the code.
   if (config.code.scheme != "none" && !config.splits_data()) {
-    auto code = core::ps::coded::library().plan(
+    auto code = parameter_server::coded::library().plan(
         {config.code.scheme, config.cluster.workers, config.run.seed});
     if (code) preview.code = std::move(*code);
   }
   if (!config.model.program.empty()) return preview;
-  const auto data = train::describe_data(config.data);
+  const auto data = trainers::describe_data(config.data);
   if (!data) return fail(data.error());
   preview.data = *data;
   preview.parameters =
-      train::parameter_count(config.model.name, preview.data->shape, preview.data->outputs)
+      trainers::parameter_count(config.model.name, preview.data->shape, preview.data->outputs)
           .value_or(0);
   preview.epochs = static_cast<double>(samples) / static_cast<double>(preview.data->train_samples);
   add_memory(config, preview);
@@ -136,13 +136,13 @@ std::string as_comments(std::string_view text) {
   return out;
 }
 
-Json data_json(const store::RunSpec& config, const std::optional<train::DataInfo>& data) {
+Json data_json(const store::RunSpec& config, const std::optional<trainers::DataInfo>& data) {
   if (!data) return nullptr;
   Json files = Json::array();
-  const train::DataSource none;
-  const train::DataSource* const source = train::find_data(config.data.name).value_or(&none);
+  const trainers::DataSource none;
+  const trainers::DataSource* const source = trainers::find_data(config.data.name).value_or(&none);
   for (const auto* half : {&source->train, &source->test}) {
-    for (const train::DataFile& file : *half) {
+    for (const trainers::DataFile& file : *half) {
       files.push_back({{"name", file.name}, {"bytes", file.bytes}});
     }
   }
@@ -153,7 +153,7 @@ Json data_json(const store::RunSpec& config, const std::optional<train::DataInfo
           {"files", std::move(files)}};
 }
 
-Json code_json(const core::ps::GradientCode* code) {
+Json code_json(const parameter_server::GradientCode* code) {
   if (code == nullptr) return nullptr;
   return {{"spec", code->spec()},
           {"partitions", code->partitions()},
@@ -162,7 +162,7 @@ Json code_json(const core::ps::GradientCode* code) {
 
 Json to_json(const store::RunSpec& config, const Preview& preview) {
   const bool own = !preview.data;
-  return {{"config", report::config_json(config)},
+  return {{"config", monitoring::config_json(config)},
           {"toml", store::to_toml(config)},
           {"processes",
            {{"coordinator", 1},

@@ -66,9 +66,9 @@ Result<DemoTask> demo_task(const DemoArgs& args) {
   DemoTask task{.samples = std::uint64_t{args.epochs} * args.images.value_or(kDemoImages),
                 .step_ms = args.step_floor_ms.value_or(kDemoStepMs)};
   if (args.data == "generated") return task;
-  const train::DataSource& source = **train::find_data("fashion_mnist");
+  const trainers::DataSource& source = **trainers::find_data("fashion_mnist");
   const std::string folder = args.data.empty() ? source.default_path : args.data;
-  const Status found = train::check_files(source, folder);
+  const Status found = trainers::check_files(source, folder);
   if (found) task.data_folder = store::absolute_path(folder);
   if (!found && !args.data.empty()) return fail_at(found.error(), "--data");
   return task;
@@ -77,8 +77,8 @@ Result<DemoTask> demo_task(const DemoArgs& args) {
 std::string demo_config(const DemoTask& task) {
   const std::uint64_t fast = task.step_ms;
   std::string toml = kDemoModel;
-  const auto set = [&](const char* key, const report::Json& value) {
-    toml += cat(key, " = ", report::json_line(value), "\n");
+  const auto set = [&](const char* key, const monitoring::Json& value) {
+    toml += cat(key, " = ", monitoring::json_line(value), "\n");
   };
   set("cluster.step_floor_ms", {fast, fast, fast, kDemoSlowdown * fast});
   set("data.name", task.data_folder.empty() ? "synthetic" : "fashion_mnist");
@@ -120,39 +120,39 @@ Result<std::filesystem::path> make_demo_folder() {
 
 // The speed-up compares the times for the same samples. The curves end flat, so noise would decide
 // the time to an accuracy.
-std::string demo_table(const report::Json& runs) {
-  constexpr auto kRight = report::Table::Align::Right;
-  report::Table table({{"method"},
-                       {"time", kRight},
-                       {"speed-up vs. BSP", kRight},
-                       {"test accuracy", kRight},
-                       {"network traffic", kRight}});
-  const double baseline = report::number(runs[kDemoBaseline]["summary"], "seconds").value_or(0);
-  for (const report::Json& run : runs) {
-    const report::Json& summary = run["summary"];
-    const double seconds = report::number(summary, "seconds").value_or(0);
-    const auto accuracy = report::number(summary, "test_accuracy");
-    table.add({report::text(run, "label"), cat(fixed(seconds, 1), "s"),
+std::string demo_table(const monitoring::Json& runs) {
+  constexpr auto kRight = monitoring::Table::Align::Right;
+  monitoring::Table table({{"method"},
+                           {"time", kRight},
+                           {"speed-up vs. BSP", kRight},
+                           {"test accuracy", kRight},
+                           {"network traffic", kRight}});
+  const double baseline = monitoring::number(runs[kDemoBaseline]["summary"], "seconds").value_or(0);
+  for (const monitoring::Json& run : runs) {
+    const monitoring::Json& summary = run["summary"];
+    const double seconds = monitoring::number(summary, "seconds").value_or(0);
+    const auto accuracy = monitoring::number(summary, "test_accuracy");
+    table.add({monitoring::text(run, "label"), cat(fixed(seconds, 1), "s"),
                cat(fixed(baseline / seconds, 2), "x"),
                accuracy ? cat(fixed(100 * *accuracy, 1), "%") : "-",
-               bytes_text(report::transferred_bytes(summary))});
+               bytes_text(monitoring::transferred_bytes(summary))});
   }
   return table.text();
 }
 
 // Late and dead workers upload nothing, so the table alone would overstate what the codec saves.
-std::string code_savings_note(const report::Json& summary) {
-  const report::Json& bytes = report::field(summary, "bytes");
-  const double saved = report::number(bytes, "saved").value_or(0);
-  const double uncoded = saved + report::transferred_bytes(summary);
+std::string code_savings_note(const monitoring::Json& summary) {
+  const monitoring::Json& bytes = monitoring::field(summary, "bytes");
+  const double saved = monitoring::number(bytes, "saved").value_or(0);
+  const double uncoded = saved + monitoring::transferred_bytes(summary);
   return cat("The lossy low-rank codec saved ", fixed(100 * saved / uncoded, 0),
              "% of its run's traffic, in both directions together.");
 }
 
 Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& results,
                          const std::string& file, bool json) {
-  std::vector<report::ReportRun> ended;
-  report::Json runs = report::Json::array();
+  std::vector<monitoring::ReportRun> ended;
+  monitoring::Json runs = monitoring::Json::array();
   for (const auto& [run, faults] : results) {
     ended.push_back(run);
     runs.push_back({{"label", run.label}, {"faults", faults}, {"summary", run.summary}});
@@ -161,9 +161,9 @@ Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& re
   const std::string fault_note = faults.empty()
                                      ? "The last run ended before its first fault."
                                      : cat("Injected in the last run: ", join(faults), ".");
-  report::Json data = report::page_data(ended);
+  monitoring::Json data = monitoring::page_data(ended);
   data["description"] = cat(demo_conditions(task), " ", fault_note);
-  if (auto ok = store::write_file(file, page::report_html(data)); !ok) return ok;
+  if (auto ok = store::write_file(file, monitoring::report_html(data)); !ok) return ok;
   if (json) {
     launch::print_json({{"data", task.data_folder.empty() ? "generated" : "fashion_mnist"},
                         {"report", file},

@@ -21,7 +21,7 @@
 namespace paceline::cli {
 namespace {
 
-using report::Json;
+using monitoring::Json;
 
 // Prints the versions that a script would use, as a line of JSON.
 constexpr const char* kLook = R"(
@@ -135,10 +135,10 @@ int cmd_doctor(const DoctorArgs& args) {
   }
   const bool is_good = std::ranges::all_of(findings, &Finding::is_good);
   if (args.json) {
-    const Json list = report::list_of(findings, [](const Finding& each) -> Json {
+    const Json list = monitoring::list_of(findings, [](const Finding& each) -> Json {
       return {{"good", each.is_good},
               {"what", each.what},
-              {"fix", report::or_null(each.fix)},
+              {"fix", monitoring::or_null(each.fix)},
               {"trainings", each.trainings}};
     });
     launch::print_json({{"good", is_good}, {"findings", list}, {"patches", list_patches()}});

@@ -21,7 +21,7 @@ namespace paceline::cli {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using report::Table;
+using monitoring::Table;
 
 constexpr std::string_view kCatalogFile = "paceline/trainers/catalog/catalog.cc";
 constexpr std::string_view kDataFile = "paceline/trainers/catalog/data.cc";
@@ -34,12 +34,12 @@ std::string grouped(std::uint64_t value) {
 }
 
 // Returns the model's tensors for the data set that it is made for.
-std::vector<Tensor> tensors_of(const train::Model& model) {
-  const train::DataSource& data = **train::find_data(model.data);
-  return train::tensors(model.name, data.shape, data.classes).value_or(std::vector<Tensor>());
+std::vector<Tensor> tensors_of(const trainers::Model& model) {
+  const trainers::DataSource& data = **trainers::find_data(model.data);
+  return trainers::tensors(model.name, data.shape, data.classes).value_or(std::vector<Tensor>());
 }
 
-std::uint64_t parameters_of(const train::Model& model) {
+std::uint64_t parameters_of(const trainers::Model& model) {
   std::uint64_t trained = 0;
   for (const Tensor& tensor : tensors_of(model)) {
     if (tensor.kind == TensorKind::Trained) trained += tensor.size();
@@ -47,15 +47,15 @@ std::uint64_t parameters_of(const train::Model& model) {
   return trained;
 }
 
-bool is_there(const train::DataSource& source) {
+bool is_there(const trainers::DataSource& source) {
   if (!source.has_files()) return true;
-  return !source.default_path.empty() && train::check_files(source, source.default_path);
+  return !source.default_path.empty() && trainers::check_files(source, source.default_path);
 }
 
 template <typename Entries>
 int list_entries(const char* what, const Entries& list, bool json) {
   if (json) {
-    launch::print_json(report::list_of(list, [](const auto& each) -> Json {
+    launch::print_json(monitoring::list_of(list, [](const auto& each) -> Json {
       return {{"name", each.name}, {"spec", each.spec},     {"example", each.example},
               {"doc", each.doc},   {"source", each.source}, {"file", each.file}};
     }));
@@ -77,27 +77,28 @@ int list_codes(bool json) {
 
 int list_models(bool json) {
   if (json) {
-    launch::print_json(report::list_of(train::models(), [](const train::Model& model) -> Json {
-      const train::DataSource& data = **train::find_data(model.data);
-      return {{"name", model.name},
-              {"spec", model.name},
-              {"parameters", parameters_of(model)},
-              {"data", model.data},
-              {"image", {data.shape.channels, data.shape.height, data.shape.width}},
-              {"classes", data.classes},
-              {"batch_norm", tensors_of(model).back().kind == TensorKind::Buffer},
-              {"doc", model.doc},
-              {"source", model.source},
-              {"file", kCatalogFile}};
-    }));
+    launch::print_json(
+        monitoring::list_of(trainers::models(), [](const trainers::Model& model) -> Json {
+          const trainers::DataSource& data = **trainers::find_data(model.data);
+          return {{"name", model.name},
+                  {"spec", model.name},
+                  {"parameters", parameters_of(model)},
+                  {"data", model.data},
+                  {"image", {data.shape.channels, data.shape.height, data.shape.width}},
+                  {"classes", data.classes},
+                  {"batch_norm", tensors_of(model).back().kind == TensorKind::Buffer},
+                  {"doc", model.doc},
+                  {"source", model.source},
+                  {"file", kCatalogFile}};
+        }));
     return 0;
   }
   Table table({{"model"}, {"parameters", Table::Align::Right}, {"made for"}, {"source"}});
-  for (const train::Model& model : train::models()) {
+  for (const trainers::Model& model : trainers::models()) {
     table.add({model.name, grouped(parameters_of(model)), model.data, model.source});
   }
   launch::print(table.text());
-  for (const train::Model& model : train::models()) {
+  for (const trainers::Model& model : trainers::models()) {
     launch::print(cat("\n", model.name, "\n", launch::wrapped(model.doc, 2)));
   }
   launch::print(cat("\nAll in ", kCatalogFile, ". Data sets: paceline list datasets\n"));
@@ -107,14 +108,14 @@ int list_models(bool json) {
 int list_datasets(bool json) {
   if (json) {
     launch::print_json(
-        report::list_of(train::data_sources(), [](const train::DataSource& data) -> Json {
+        monitoring::list_of(trainers::data_sources(), [](const trainers::DataSource& data) -> Json {
           return {{"name", data.name},
                   {"spec", data.name},
                   {"image", {data.shape.channels, data.shape.height, data.shape.width}},
                   {"classes", data.classes},
                   {"train_samples", data.train_samples},
                   {"test_samples", data.test_samples},
-                  {"path", report::or_null(data.default_path)},
+                  {"path", monitoring::or_null(data.default_path)},
                   {"installed", is_there(data)},
                   {"doc", data.doc},
                   {"source", data.source},
@@ -129,7 +130,7 @@ int list_datasets(bool json) {
                {"train", Table::Align::Right},
                {"test", Table::Align::Right},
                {"where"}});
-  for (const train::DataSource& data : train::data_sources()) {
+  for (const trainers::DataSource& data : trainers::data_sources()) {
     std::string where = data.fix;
     if (data.has_files() && is_there(data)) where = data.default_path;
     table.add({data.name, to_string(data.shape), cat(data.classes), grouped(data.train_samples),

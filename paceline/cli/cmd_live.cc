@@ -47,13 +47,13 @@ Result<std::string> ask_own_run(const OwnerArgs& args, const runtime::Request& r
 }
 
 int print_ended_run(const store::RunFolder& run, bool json) {
-  auto summary = report::read_summary(run);
+  auto summary = monitoring::read_summary(run);
   if (!summary) return launch::report_error(summary.error(), json);
   (*summary)["phase"] = "ended";
   (*summary)["path"] = run.path.string();
-  const std::vector<report::ReportRun> runs{{*summary, {}}};
+  const std::vector<monitoring::ReportRun> runs{{*summary, {}}};
   json ? launch::print_json(*summary)
-       : launch::print(cat(report::report_text(runs), "\nfolder  ", run.path.string(), "\n"));
+       : launch::print(cat(monitoring::report_text(runs), "\nfolder  ", run.path.string(), "\n"));
   return 0;
 }
 
@@ -67,7 +67,7 @@ int cmd_status(const StatusArgs& args) {
   // The run may have ended while this command waited.
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
   if (!status) return launch::report_error(status.error(), args.json);
-  args.json ? launch::print_json(*status) : launch::print(report::status_report(*status));
+  args.json ? launch::print_json(*status) : launch::print(monitoring::status_report(*status));
   return 0;
 }
 
@@ -80,7 +80,7 @@ int cmd_stop(const OwnerArgs& args) {
 }
 
 int cmd_remove(const RemoveArgs& args) {
-  const auto token = ask_own_run(args, core::agent::Remove{args.machine});
+  const auto token = ask_own_run(args, cluster::Remove{args.machine});
   if (!token) return launch::report_error(token.error(), args.json);
   args.json
       ? launch::print_json({{"removed", args.machine}, {"token", *token}})
@@ -90,7 +90,7 @@ int cmd_remove(const RemoveArgs& args) {
 }
 
 int cmd_revoke(const OwnerArgs& args) {
-  const auto token = ask_own_run(args, core::agent::Revoke{});
+  const auto token = ask_own_run(args, cluster::Revoke{});
   if (!token) return launch::report_error(token.error(), args.json);
   args.json
       ? launch::print_json({{"token", *token}})

@@ -29,7 +29,7 @@ tl::unexpected<Error> wrong_option(std::string what, std::string fix, std::strin
 }
 
 bool wants_only_the_plan(const PartitionArgs& args) {
-  return args.files.size() == 1 && args.out.empty() && train::is_prepared(args.files.front());
+  return args.files.size() == 1 && args.out.empty() && trainers::is_prepared(args.files.front());
 }
 
 std::uint32_t stragglers_of(const PartitionArgs& args) {
@@ -61,11 +61,12 @@ Result<store::RunSpec> spec_of_files(const PartitionArgs& args) {
   spec.train.samples = 1;  // A spec without a budget would be refused.
   spec.run.seed = args.seed.value_or(spec.run.seed);
   spec.data.path = args.files.front();
-  spec.data.name = train::kind_of_files(spec.data.path, false);
+  spec.data.name = trainers::kind_of_files(spec.data.path, false);
   return launch::apply_options(spec, args);
 }
 
-Result<train::Partitioning> partitioning_of(const PartitionArgs& args, const store::RunSpec& spec) {
+Result<trainers::Partitioning> partitioning_of(const PartitionArgs& args,
+                                               const store::RunSpec& spec) {
   constexpr std::uint64_t kMaxValidation = 20'000;  // Each host gets a copy.
   if (args.by_file && args.partitions) {
     return wrong_option("--by-file makes one partition of each file",
@@ -75,7 +76,7 @@ Result<train::Partitioning> partitioning_of(const PartitionArgs& args, const sto
     return wrong_option("the number of partitions is missing", "add --partitions N, or --by-file",
                         "partition");
   }
-  train::Partitioning partitioning{args.files, args.partitions ? args.partitions : args.hosts};
+  trainers::Partitioning partitioning{args.files, args.partitions ? args.partitions : args.hosts};
   if (args.by_file) partitioning.shuffled.reset();
   if (!args.validation && !launch::names_key(args, "data.validation") &&
       spec.data.validation_path.empty())
@@ -83,7 +84,7 @@ Result<train::Partitioning> partitioning_of(const PartitionArgs& args, const sto
   return partitioning;
 }
 
-Result<train::Manifest> write_partitions(const PartitionArgs& args, const store::RunSpec& spec) {
+Result<trainers::Manifest> write_partitions(const PartitionArgs& args, const store::RunSpec& spec) {
   if (args.out.empty())
     return wrong_option("the partitions need a folder", "add --out FOLDER", "partition");
   auto manifest = partitioning_of(args, spec).and_then([&](const auto& partitioning) {
@@ -93,10 +94,10 @@ Result<train::Manifest> write_partitions(const PartitionArgs& args, const store:
   return manifest;
 }
 
-Result<train::Manifest> read_partitions(const PartitionArgs& args, const store::RunSpec& spec) {
+Result<trainers::Manifest> read_partitions(const PartitionArgs& args, const store::RunSpec& spec) {
   const bool has_options = args.partitions || args.by_file || args.seed || args.init_from;
   if (!has_options && launch::own_data_keys(spec.data).empty())
-    return train::read_manifest(args.files.front());
+    return trainers::read_manifest(args.files.front());
   return wrong_option("this data is prepared already",
                       "give only --hosts and --stragglers, or name the original files",
                       args.files.front());
@@ -125,18 +126,19 @@ std::uint32_t usual_groups(std::size_t partitions) {
   return partitions == 1 ? 1 : kMaxGroups;
 }
 
-HostFiles files_of(const train::Manifest& manifest, const std::vector<std::uint32_t>& partitions) {
-  HostFiles host{partitions, {train::manifest_file({}).string()}};
-  const auto add = [&](const train::Part& part) {
+HostFiles files_of(const trainers::Manifest& manifest,
+                   const std::vector<std::uint32_t>& partitions) {
+  HostFiles host{partitions, {trainers::manifest_file({}).string()}};
+  const auto add = [&](const trainers::Part& part) {
     host.files.insert(host.files.end(), {part.inputs_file(), part.targets_file()});
-    host.bytes += train::bytes_of(part, manifest.schema);
+    host.bytes += trainers::bytes_of(part, manifest.schema);
   };
   add(manifest.validation);
   for (const std::uint32_t index : partitions) add(manifest.partitions[index]);
   return host;
 }
 
-Placement place(const PartitionArgs& args, const train::Manifest& manifest) {
+Placement place(const PartitionArgs& args, const trainers::Manifest& manifest) {
   Placement plan{args.out.empty() ? args.files.front() : args.out, stragglers_of(args), {}};
   std::vector<std::uint32_t> all(manifest.partitions.size());
   std::iota(all.begin(), all.end(), 0);
@@ -208,20 +210,20 @@ void warn_of_a_large_group(const Placement& plan) {
       "for them instead, but it needs host 0");
 }
 
-std::string plan_text(const train::Manifest& manifest, const Placement& plan) {
+std::string plan_text(const trainers::Manifest& manifest, const Placement& plan) {
   std::uint64_t bytes = 0;
-  for (const train::Part& part : manifest.partitions)
-    bytes += train::bytes_of(part, manifest.schema);
-  return cat(plan.folder, " has ", train::counted(manifest.partitions.size(), "partition"),
-             " with ", train::counted(manifest.training_set().rows, "training sample"), " (",
+  for (const trainers::Part& part : manifest.partitions)
+    bytes += trainers::bytes_of(part, manifest.schema);
+  return cat(plan.folder, " has ", trainers::counted(manifest.partitions.size(), "partition"),
+             " with ", trainers::counted(manifest.training_set().rows, "training sample"), " (",
              bytes_text(static_cast<double>(bytes)), ").\n\nWith ",
-             train::counted(plan.hosts.size(), "host"), " and ",
-             train::counted(plan.stragglers, "straggler"),
+             trainers::counted(plan.hosts.size(), "host"), " and ",
+             trainers::counted(plan.stragglers, "straggler"),
              ", each host needs manifest.json, validation-*.npy and:\n", table_of(plan), "\n",
              commands_of(plan));
 }
 
-nlohmann::ordered_json plan_json(const train::Manifest& manifest, const Placement& plan) {
+nlohmann::ordered_json plan_json(const trainers::Manifest& manifest, const Placement& plan) {
   auto hosts = nlohmann::ordered_json::array();
   for (const HostFiles& host : plan.hosts)
     hosts.push_back(

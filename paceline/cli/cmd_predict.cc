@@ -22,13 +22,13 @@ tl::unexpected<Error> predict_with_libtorch(const launch::PredictRequest& reques
   const std::string worker = os::program_folder() + "/paceline-worker";
   if (!os::can_execute(worker))
     return fail(Code::Refused, "this model needs LibTorch, which this build lacks",
-                train::kGetLibTorch);
+                trainers::kGetLibTorch);
   std::vector<std::string> words{worker, "--predict", request.run.path.string(), request.path};
   if (request.probabilities) words.emplace_back("--probabilities");
   if (request.json) words.emplace_back("--json");
   os::replace_process(words);
   return fail(Code::Refused, cat("the program does not start: ", std::strerror(errno)),
-              train::kGetLibTorch, worker);
+              trainers::kGetLibTorch, worker);
 }
 
 }  // namespace
@@ -37,10 +37,10 @@ int cmd_predict(const PredictArgs& args) {
   const auto run = store::find_run(args.dir, args.run);
   if (!run) return launch::report_error(run.error(), args.json);
   const launch::PredictRequest request{*run, args.file, args.probabilities, args.json};
-  const auto make = [&](std::span<const train::Layer> layers,
-                        std::span<const float> parameters) -> Result<train::Predictor> {
-    if (!train::is_native(layers)) return predict_with_libtorch(request);
-    return train::make_predictor(layers, parameters);
+  const auto make = [&](std::span<const trainers::Layer> layers,
+                        std::span<const float> parameters) -> Result<trainers::Predictor> {
+    if (!trainers::is_native(layers)) return predict_with_libtorch(request);
+    return trainers::make_predictor(layers, parameters);
   };
   return launch::print_predictions(request, make);
 }

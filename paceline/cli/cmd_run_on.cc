@@ -21,9 +21,9 @@
 namespace paceline::cli {
 namespace {
 
-int hand_to_python(const std::string& name, const report::Json& request,
+int hand_to_python(const std::string& name, const monitoring::Json& request,
                    std::vector<std::string> words = {}) {
-  words.insert(words.begin(), {name, report::json_line(request)});
+  words.insert(words.begin(), {name, monitoring::json_line(request)});
   return launch::report_error(launch::exec_module("paceline._launch.remote", words), false);
 }
 
@@ -46,11 +46,11 @@ std::vector<std::string> options_of_run(const launch::RunArgs& args,
 }
 
 // `command` is the script or the worker program with its arguments, quoted for a shell.
-int start_launcher(const launch::RunArgs& args, report::Json request, const std::string& command,
-                   std::vector<std::string> options) {
+int start_launcher(const launch::RunArgs& args, monitoring::Json request,
+                   const std::string& command, std::vector<std::string> options) {
   options.insert(options.begin(), command);
   if (args.on == "ray") {
-    request.update({{"workers", report::or_null(args.workers)}, {"resume", args.resume}});
+    request.update({{"workers", monitoring::or_null(args.workers)}, {"resume", args.resume}});
     return hand_to_python("ray", request, options);
   }
   const bool is_open = args.open.is_given && !args.open.value.starts_with("127.");
@@ -81,16 +81,16 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
          "use model.name = \"mlp\", or build Paceline on each host and use --open", "--on"},
         args.json);
   }
-  report::Json paths = report::Json::object();
+  monitoring::Json paths = monitoring::Json::object();
   for (const store::DataPath& path : store::data_paths(spec.data))
     paths[std::string(path.option)] = spec.data.*path.member;
-  const report::Json training{
+  const monitoring::Json training{
       {"config", args.config},
       {"paths", paths},
       {"workers", spec.cluster.workers},
       {"servers", spec.cluster.servers},
       {"step_floor_ms", spec.cluster.step_floor_ms},
-      {"stragglers", report::or_null(launch::stragglers_of_partitions(spec))},
+      {"stragglers", monitoring::or_null(launch::stragglers_of_partitions(spec))},
       {"report", args.report},
       {"prints_json", args.json}};
   return start_launcher(args, {{"runs", spec.run.dir}, {"training", training}},

@@ -17,12 +17,12 @@
 namespace paceline::cli {
 namespace {
 
-using report::Json;
-using report::Table;
+using monitoring::Json;
+using monitoring::Table;
 
 // Returns the fields that a list shows for a run. Without a summary they come from its spec.
 Json listed(const store::RunFolder& run, const store::RunFolder& results) {
-  const auto summary = report::read_summary(results);
+  const auto summary = monitoring::read_summary(results);
   const Json known = summary ? *summary : Json::object();
   Json out;
   out["run"] = run.name();
@@ -30,7 +30,7 @@ Json listed(const store::RunFolder& run, const store::RunFolder& results) {
   for (const char* name :
        {"exit", "mode", "policy", "model", "seed", "workers", "seconds", "batches", "samples",
         "test_accuracy", "seconds_to_target", "target_problem"}) {
-    out[name] = report::field(known, name);
+    out[name] = monitoring::field(known, name);
   }
   if (summary) return out;
   const auto config = store::read_run_spec(run.config().string());
@@ -43,7 +43,7 @@ Json listed(const store::RunFolder& run, const store::RunFolder& results) {
 }
 
 std::string cell(const Json& run, const char* name, int digits) {
-  const auto value = report::number(run, name);
+  const auto value = monitoring::number(run, name);
   return value ? fixed(*value, digits) : "-";
 }
 
@@ -60,17 +60,17 @@ std::string runs_text(const std::vector<Json>& runs) {
                {"to target", Table::Align::Right},
                {"accuracy", Table::Align::Right}});
   for (const Json& run : runs) {
-    const std::string exit = report::text(run, "exit");
-    const std::string policy = report::text(run, "policy");
+    const std::string exit = monitoring::text(run, "exit");
+    const std::string policy = monitoring::text(run, "policy");
     // In lockstep, the field `batches` counts steps.
-    const bool counts_steps = !report::field(run, "mode").is_null();
+    const bool counts_steps = !monitoring::field(run, "mode").is_null();
     const std::string count = cell(run, "batches", 0);
-    const bool is_bound =
-        report::number(run, "seconds_to_target") && !report::text(run, "target_problem").empty();
-    table.add({report::text(run, "run"), exit.empty() ? "no summary" : exit,
-               policy.empty() ? "-" : policy, report::text(run, "model"), cell(run, "workers", 0),
-               counts_steps ? count : "-", counts_steps ? "-" : count, cell(run, "samples", 0),
-               cell(run, "seconds", 1),
+    const bool is_bound = monitoring::number(run, "seconds_to_target") &&
+                          !monitoring::text(run, "target_problem").empty();
+    table.add({monitoring::text(run, "run"), exit.empty() ? "no summary" : exit,
+               policy.empty() ? "-" : policy, monitoring::text(run, "model"),
+               cell(run, "workers", 0), counts_steps ? count : "-", counts_steps ? "-" : count,
+               cell(run, "samples", 0), cell(run, "seconds", 1),
                cat(is_bound ? "at most " : "", cell(run, "seconds_to_target", 1)),
                cell(run, "test_accuracy", 4)});
   }
@@ -97,19 +97,19 @@ int cmd_runs(const RunsArgs& args) {
 }
 
 int cmd_report(const ReportArgs& args) {
-  std::vector<report::ReportRun> runs;
+  std::vector<monitoring::ReportRun> runs;
   std::vector<Json> summaries;
   for (const std::string& name : args.runs) {
     const auto run = store::find_run(args.dir, name);
     if (!run) return launch::report_error(run.error(), args.json);
     const store::RunFolder results = ResultFolders(run->path.parent_path()).of(*run);
-    const auto summary = report::read_summary(results);
+    const auto summary = monitoring::read_summary(results);
     if (!summary) return launch::report_error(summary.error(), args.json);
     summaries.push_back(*summary);
-    runs.push_back(report::read_run(results));
+    runs.push_back(monitoring::read_run(results));
   }
   // The default name may be a link that has come with a downloaded folder.
-  const std::string html = page::report_html(report::page_data(runs));
+  const std::string html = monitoring::report_html(monitoring::page_data(runs));
   const Status written = args.output == ReportArgs{}.output
                              ? store::write_file(args.output, html)
                              : launch::write_named_file(args.output, html);
@@ -117,7 +117,7 @@ int cmd_report(const ReportArgs& args) {
   if (args.json) {
     launch::print_json({{"report", args.output}, {"runs", summaries}});
   } else {
-    launch::print(cat(report::report_text(runs), "\nreport: ", args.output, "\n"));
+    launch::print(cat(monitoring::report_text(runs), "\nreport: ", args.output, "\n"));
   }
   return 0;
 }

@@ -22,9 +22,9 @@ constexpr Duration kRestartTime = std::chrono::seconds(15);
 // Of two hosts, the second one leads only after cluster.lost_after.
 constexpr Duration kTakeoverTime = std::chrono::minutes(2);
 
-Duration timeout_for(const report::Json& status) {
+Duration timeout_for(const monitoring::Json& status) {
   const bool may_go_on =
-      report::list(status, "hosts").size() > 1 && report::text(status, "phase") != "done";
+      monitoring::list(status, "hosts").size() > 1 && monitoring::text(status, "phase") != "done";
   return may_go_on ? kTakeoverTime : kRestartTime;
 }
 
@@ -36,7 +36,7 @@ bool file_exists(const std::filesystem::path& file) {
   return std::filesystem::exists(file, error);
 }
 
-void show_end(const NamedRun& run, monitor::Monitor& monitor) {
+void show_end(const NamedRun& run, monitoring::Monitor& monitor) {
   const auto& folder = run.folder();
   if (!folder) return monitor.end("The run has ended, or none of its machines answers.");
   if (run.has_summary()) {
@@ -48,12 +48,12 @@ void show_end(const NamedRun& run, monitor::Monitor& monitor) {
 }
 
 // Feeds the monitor until the run ends. Returns false if the user has stopped the command before.
-bool follow_run(const NamedRun& run, monitor::Monitor& monitor) {
+bool follow_run(const NamedRun& run, monitoring::Monitor& monitor) {
   const auto& folder = run.folder();
   if (folder) monitor.read_folder(*folder);
   // A machine that has joined writes no summary.
   if (folder && !run.token() && file_exists(folder->history())) return true;
-  std::optional<monitor::Poller> poller;
+  std::optional<monitoring::Poller> poller;
   std::string polled;
   auto seen = std::chrono::steady_clock::now();
   while (!run.has_summary()) {
@@ -83,7 +83,7 @@ int cmd_watch(const WatchArgs& args) {
     if (!status) return launch::report_error(status.error(), false);
   }
   os::block_stop_signals();
-  monitor::Monitor monitor;
+  monitoring::Monitor monitor;
   const auto url = launch::open_page(monitor, args.page.value_or("127.0.0.1:0"));
   if (!url) return launch::report_error(url.error(), false);
   launch::announce_page(*url);

@@ -41,20 +41,20 @@ class ProgressBar {
 };
 
 // Returns null while the run starts or ends.
-std::optional<report::Json> training_status(const store::RunFolder& run) {
+std::optional<monitoring::Json> training_status(const store::RunFolder& run) {
   const auto status = runtime::read_join_token(run).and_then(runtime::ask_for_status);
-  if (!status || report::text(*status, "phase") != "training") return std::nullopt;
+  if (!status || monitoring::text(*status, "phase") != "training") return std::nullopt;
   return std::make_optional(*status);
 }
 
 // Returns false if the worker has no process.
 bool inject_fault(const DemoFault& fault, const store::RunFolder& run) {
   const std::string file = store::read_file(run.path / "processes.json").value_or("");
-  const report::Json listing = parse_json_or_null(file, kLocalJson);
-  for (const report::Json& process : report::list(listing, "processes")) {
-    if (report::text(process, "role") != "worker") continue;
-    if (report::whole_number(process, "rank") != fault.worker) continue;
-    const int pid = report::whole_number<int>(process, "pid");
+  const monitoring::Json listing = parse_json_or_null(file, kLocalJson);
+  for (const monitoring::Json& process : monitoring::list(listing, "processes")) {
+    if (monitoring::text(process, "role") != "worker") continue;
+    if (monitoring::whole_number(process, "rank") != fault.worker) continue;
+    const int pid = monitoring::whole_number<int>(process, "pid");
     if (os::child_above(pid) == 0) return false;  // Another program may have this pid by now.
     fault.send(pid);
     return true;
@@ -74,12 +74,12 @@ Result<std::vector<double>> follow_training(const os::Child& command, const Demo
       return fail(Code::Cancelled, "the demo was stopped");
     }
     if (const auto status = training_status(folder)) {
-      const double progress = report::number(*status, "progress").value_or(0);
+      const double progress = monitoring::number(*status, "progress").value_or(0);
       bar.show(progress);
       if (injected.size() < run.faults.size()) {
         const DemoFault& fault = run.faults[injected.size()];
         if (progress >= fault.progress && inject_fault(fault, folder))
-          injected.push_back(report::number(*status, "seconds").value_or(0));
+          injected.push_back(monitoring::number(*status, "seconds").value_or(0));
       }
     }
     os::await_data({command.out.get()}, std::chrono::milliseconds(200));
@@ -90,11 +90,13 @@ Result<std::vector<double>> follow_training(const os::Child& command, const Demo
 
 // The run cannot know who stopped its worker, so its alert suspects the machine. The report's
 // events and timeline still show the fault.
-void drop_alerts_about(const DemoFault& fault, report::Json& status) {
-  if (report::list(status, "alerts").empty()) return;
-  std::erase_if(status["alerts"].get_ref<report::Json::array_t&>(), [&](const report::Json& alert) {
-    return report::text(alert, "kind") == "lost" && report::field(alert, "rank") == fault.worker;
-  });
+void drop_alerts_about(const DemoFault& fault, monitoring::Json& status) {
+  if (monitoring::list(status, "alerts").empty()) return;
+  std::erase_if(status["alerts"].get_ref<monitoring::Json::array_t&>(),
+                [&](const monitoring::Json& alert) {
+                  return monitoring::text(alert, "kind") == "lost" &&
+                         monitoring::field(alert, "rank") == fault.worker;
+                });
 }
 
 }  // namespace
@@ -115,8 +117,8 @@ Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::pat
   os::end_descendants(std::chrono::seconds(2));
   if (!fault_times) return fail(fault_times.error());
 
-  auto ended = store::find_run(folder, "latest").map(report::read_run);
-  if (!ended || report::text(ended->summary, "exit") != "ok") {
+  auto ended = store::find_run(folder, "latest").map(monitoring::read_run);
+  if (!ended || monitoring::text(ended->summary, "exit") != "ok") {
     return fail(Code::Unavailable, cat("the run '", run.label, "' failed with this output:\n",
                                        trim(store::read_file(spec.log).value_or(""))));
   }

@@ -25,7 +25,7 @@ struct DemoRun {
 };
 
 struct DemoResult {
-  report::ReportRun run;
+  monitoring::ReportRun run;
   std::vector<std::string> faults;  // A very short run may end before its faults.
 };
 

@@ -6,5 +6,5 @@
 
 int main(int argc, char** argv) {
   using namespace paceline;
-  return cli::run_builtin_worker(argc, argv, train::native_source, train::native_evaluation);
+  return cli::run_builtin_worker(argc, argv, trainers::native_source, trainers::native_evaluation);
 }

@@ -32,8 +32,8 @@ Result<NamedRun> NamedRun::find(const StatusArgs& args) {
   auto folder = store::find_run(args.dir, args.run.empty() ? "latest" : args.run);
   if (!folder) return fail(folder.error());
   const store::RunFolder results = ResultFolders(folder->path.parent_path()).of(*folder);
-  const report::Json map = launch::read_last_map(results);
-  run.folder_ = report::field(map, "has_ended") == true ? results : *folder;
+  const monitoring::Json map = launch::read_last_map(results);
+  run.folder_ = monitoring::field(map, "has_ended") == true ? results : *folder;
   return run;
 }
 

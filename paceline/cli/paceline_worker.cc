@@ -13,10 +13,10 @@ int main(int argc, char** argv) {
   using namespace paceline;
   const std::vector<std::string> words(argv + 1, argv + argc);
   if (words.size() < 3 || words[0] != "--predict")
-    return cli::run_builtin_worker(argc, argv, train::torch_source, train::torch_evaluation);
+    return cli::run_builtin_worker(argc, argv, trainers::torch_source, trainers::torch_evaluation);
   const auto has = [&](const char* flag) {
     return std::find(words.begin() + 3, words.end(), flag) != words.end();
   };
   return launch::print_predictions({{words[1]}, words[2], has("--probabilities"), has("--json")},
-                                   train::torch_predictor);
+                                   trainers::torch_predictor);
 }

@@ -10,9 +10,9 @@ namespace paceline::cli {
 namespace {
 
 std::optional<double> batches_in(const store::RunFolder& folder) {
-  const auto summary = report::read_summary(folder);
+  const auto summary = monitoring::read_summary(folder);
   if (!summary) return std::nullopt;
-  return report::number(*summary, "batches").value_or(0);
+  return monitoring::number(*summary, "batches").value_or(0);
 }
 
 }  // namespace

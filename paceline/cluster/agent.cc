@@ -15,7 +15,7 @@
 #include "paceline/cluster/servers.h"
 #include "paceline/cluster/workers.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr int kReportsInTimeout = 3;
@@ -47,7 +47,7 @@ ClusterMap first_map(const Options& options, Offer first, std::string token,
   map.token = std::move(token);
   map.owner_key = std::move(owner_key);
   map.engine = options.engine;
-  if (map.engine == Engine::ParameterServer) map.shards = place_shards(map, options);
+  if (map.engine == core::Engine::ParameterServer) map.shards = place_shards(map, options);
   return map;
 }
 
@@ -106,7 +106,7 @@ class Agent::Impl {
   void supervise();
   void report();
   bool plan();
-  void note_progress(const RunStats& stats);
+  void note_progress(const core::RunStats& stats);
   void plan_soon() {
     if (lead_) lead_->plans_at = Time::min();
   }
@@ -234,7 +234,7 @@ void Agent::Impl::on(const CheckpointFetched& fetched) {
   plan_soon();
 }
 
-void Agent::Impl::note_progress(const RunStats& stats) {
+void Agent::Impl::note_progress(const core::RunStats& stats) {
   if (!stats.training) return;
   reached_ = progress_.applied = stats.samples.applied;
   consensus_.set_progress(progress_.applied);
@@ -377,4 +377,4 @@ Error refusal_during(const Outage& outage) {
           "restarted or are gone, press Ctrl+C on the run's machines, and resume it"};
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

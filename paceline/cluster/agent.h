@@ -13,7 +13,7 @@
 // (ADR 18). The agents elect a leader, which plans a map of all processes. Each agent makes its own
 // processes match the committed map, and reports their state. It reports state and not events, so a
 // lost report or a new leader needs no special case.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // All agents of a run have the same options, except for `is_scheduled`, the seed and the secret.
 // store::agent_options() makes them from a RunSpec.
@@ -23,7 +23,7 @@ struct Options {
   bool is_resumed = false;    // The run begins from a checkpoint, which only the first host has.
   bool main_first = false;    // See Workers::has_turn().
   bool is_scheduled = false;  // A job scheduler has started this host. See eviction.h.
-  Engine engine = Engine::ParameterServer;
+  core::Engine engine = core::Engine::ParameterServer;
   std::uint32_t servers = 1;
   std::uint32_t server_hosts = 1;
   std::uint32_t min_machines = 1;
@@ -76,4 +76,4 @@ class Agent {
   std::unique_ptr<Impl> impl_;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

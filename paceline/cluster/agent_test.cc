@@ -7,14 +7,14 @@
 #include "paceline/cluster/restarts.h"
 #include "tests/fixtures/cluster/testing.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace agent_test {
 
 using namespace std::chrono_literals;
 using testing::ElementsAre;
 using testing::HasSubstr;
 
-const Options kScript{.is_script = true, .engine = Engine::ParameterServer};
+const Options kScript{.is_script = true, .engine = core::Engine::ParameterServer};
 const Signalled kCtrlC{ExitCode::Interrupted, "Ctrl+C"};
 constexpr NodeId worker(std::uint32_t rank) { return worker_node({rank}); }
 
@@ -52,7 +52,7 @@ TEST(AgentTest, OneHostStartsAndEndsWithoutWaiting) {
 TEST(AgentTest, ARunWaitsForItsScriptAndFailsWithIt) {
   Rig rig = training(1);
   rig.say(0, worker(0), ScriptEnded{});
-  EXPECT_EQ(told<StopRequested>(rig.find(0, kCoordinator)).size(), 1U);
+  EXPECT_EQ(told<core::StopRequested>(rig.find(0, kCoordinator)).size(), 1U);
   rig.end(0, kCoordinator, 0);
   EXPECT_EQ(exit_of(rig, 0), std::nullopt);
   rig.end(0, worker(0), 3);
@@ -60,7 +60,7 @@ TEST(AgentTest, ARunWaitsForItsScriptAndFailsWithIt) {
 }
 
 Rig with_main_first(std::uint32_t hosts) {
-  Rig rig({.is_script = true, .main_first = true, .engine = Engine::Lockstep}, hosts);
+  Rig rig({.is_script = true, .main_first = true, .engine = core::Engine::Lockstep}, hosts);
   rig.stats = {};
   rig.trains = true;
   rig.run(2s);
@@ -115,7 +115,7 @@ TEST(AgentTest, OnlyAnUnexplainedFailureBeforeTheLoopNamesMainFirst) {
 
 TEST(AgentTest, AScriptThatNeverTrainsFailsUnlessItIsResumed) {
   for (const bool is_resumed : {false, true}) {
-    Rig rig({.is_script = true, .is_resumed = is_resumed, .engine = Engine::Lockstep});
+    Rig rig({.is_script = true, .is_resumed = is_resumed, .engine = core::Engine::Lockstep});
     rig.end(0, worker(0), 0);
     EXPECT_EQ(rig.map(0).stopping.value().exit_code, is_resumed ? ExitCode::Ok : ExitCode::Failed);
   }
@@ -128,7 +128,7 @@ void fail_device(Rig& rig, std::uint32_t rank, const DeviceFailed& failure) {
 }
 
 TEST(AgentTest, AMainWorkerWhoseDeviceKeepsFailingStaysOutAndTheRunGoesOn) {
-  Rig rig = training(1, {.is_script = true, .engine = Engine::Lockstep});
+  Rig rig = training(1, {.is_script = true, .engine = core::Engine::Lockstep});
   for (std::uint32_t life = 0; life <= Options{}.restarts; ++life) {
     ASSERT_NE(rig.find(0, worker(0)), nullptr);
     fail_device(rig, 0, {.step = 20, .end = 8});
@@ -172,7 +172,7 @@ TEST(AgentTest, OnlyASecondCtrlCEndsARunAtOnce) {
 }
 
 void stop_coordinator(Rig& rig, ExitCode exit_code) {
-  rig.say(0, kCoordinator, Stop{exit_code});
+  rig.say(0, kCoordinator, core::Stop{exit_code});
   rig.end(0, kCoordinator, to_int(exit_code));
 }
 
@@ -234,7 +234,7 @@ TEST(AgentTest, AnotherHostWaitsForItsMainScriptUnlessTheEndIsForced) {
 }
 
 TEST(AgentTest, ARunFailsIfItsMainWorkerIsLostAfterTheOthersHaveLeftTheirLoop) {
-  Rig rig = training(3, {.is_script = true, .engine = Engine::Lockstep});
+  Rig rig = training(3, {.is_script = true, .engine = core::Engine::Lockstep});
   rig.hosts[0].is_off = true;
   rig.run(6s);
   const HostId leader = rig.map(1).leader;
@@ -250,7 +250,7 @@ TEST(AgentTest, ARunFailsIfItsMainWorkerIsLostAfterTheOthersHaveLeftTheirLoop) {
 }
 
 TEST(AgentTest, AHostWhoseScriptsHaveEndedDoesNotEndWellWithoutTheMainScript) {
-  Rig rig = training(2, {.is_script = true, .engine = Engine::Lockstep});
+  Rig rig = training(2, {.is_script = true, .engine = core::Engine::Lockstep});
   for (const std::uint32_t rank : {2U, 3U}) rig.end(1, worker(rank), 0);
   rig.run(60s);
   rig.hosts[0].is_off = true;
@@ -268,7 +268,7 @@ TEST(AgentTest, ALostShardRollsBackUntilTheBudgetIsUsedUp) {
   rig.run(3s);
   EXPECT_TRUE(rig.find(0, kCoordinator)->spawn.coordinator.rolls_back);
   rig.end(0, server_node(0), 0, 11);
-  EXPECT_FALSE(told<ProcessDied>(rig.find(0, kCoordinator)).at(0).returns);
+  EXPECT_FALSE(told<core::ProcessDied>(rig.find(0, kCoordinator)).at(0).returns);
   rig.end(0, kCoordinator, 4);
   EXPECT_EQ(rig.hosts[0].exit.value().culprit, server_node(0));
 }
@@ -303,9 +303,9 @@ TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
 // Lets a coordinator that is asked to move the servers write its checkpoint, and end.
 bool finish_move(Rig& rig, HostId leader) {
   const Rig::Process* const coordinator = rig.find(leader, kCoordinator);
-  if (coordinator == nullptr || told<StopRequested>(coordinator).empty()) return false;
-  if (!told<StopRequested>(coordinator).back().stays) return false;
-  rig.say(leader, kCoordinator, Stop{.successor = Successor::Generation});
+  if (coordinator == nullptr || told<core::StopRequested>(coordinator).empty()) return false;
+  if (!told<core::StopRequested>(coordinator).back().stays) return false;
+  rig.say(leader, kCoordinator, core::Stop{.successor = core::Successor::Generation});
   rig.end(leader, kCoordinator, 0);
   return true;
 }
@@ -335,7 +335,7 @@ TEST(AgentTest, HostsAndTheirLeaderLeaveWithoutLosingAShard) {
   EXPECT_TRUE(rig.map(stays).stopping) << "the last host saves the model";
 }
 
-const Options kScheduled{.is_script = true, .is_scheduled = true, .engine = Engine::Lockstep};
+const Options kScheduled{.is_script = true, .is_scheduled = true, .engine = core::Engine::Lockstep};
 const Signalled kSigterm{ExitCode::Terminated, "SIGTERM"};
 
 TEST(AgentTest, AnEvictedFirstHostHandsOverEvenIfItsScriptExitsAtTheSignal) {
@@ -391,7 +391,7 @@ TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
   rig.hosts[0].side = 1;
   rig.run(60s);
   EXPECT_EQ(rig.find(0, kCoordinator), nullptr);
-  EXPECT_EQ(told<SaveNow>(rig.find(0, worker(0))).size(), 1U);
+  EXPECT_EQ(told<core::SaveNow>(rig.find(0, worker(0))).size(), 1U);
   EXPECT_THAT(rig.hosts[0].screen, HasSubstr("press Ctrl+C, and resume the run"));
   rig.hosts[0].side = 0;
   rig.run(5s);
@@ -400,7 +400,7 @@ TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
   EXPECT_EQ(rig.map(0).find(0)->presence, Presence::Active);
   rig.give(0, kCtrlC);
   ASSERT_TRUE(rig.map(leader).stopping);
-  rig.say(leader, kCoordinator, Stop{ExitCode::Interrupted, "Ctrl+C"});
+  rig.say(leader, kCoordinator, core::Stop{ExitCode::Interrupted, "Ctrl+C"});
   rig.say(leader, kCoordinator, ModelSaved{false, "/there"});
   rig.end(leader, kCoordinator, 130);
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
@@ -410,10 +410,10 @@ TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
 }
 
 TEST(AgentTest, AHostLeavesWhenItsWorkersAreLostButNotWhenTheyAreDismissed) {
-  Rig rig = training(3, {.is_script = true, .engine = Engine::Lockstep});
+  Rig rig = training(3, {.is_script = true, .engine = core::Engine::Lockstep});
   for (const std::uint32_t rank : {2U, 3U}) {
     rig.end(1, worker(rank), 1);
-    rig.say(2, worker(rank + 2), Stop{.run_exit_code = ExitCode::Ok});
+    rig.say(2, worker(rank + 2), core::Stop{.run_exit_code = ExitCode::Ok});
     rig.end(2, worker(rank + 2), 0);
   }
   rig.run(30s);
@@ -434,7 +434,7 @@ TEST(AgentTest, CtrlCWorksWithoutALeader) {
   for (const HostId id : {0U, 1U}) rig.give(id, kCtrlC);
   rig.run(10s);
   for (const HostId id : {0U, 1U}) {
-    EXPECT_TRUE(told<StopRequested>(rig.find(id, worker(2 * id))).at(0).saves_cache);
+    EXPECT_TRUE(told<core::StopRequested>(rig.find(id, worker(2 * id))).at(0).saves_cache);
     rig.end(id, worker(2 * id), 130);
     EXPECT_EQ(exit_of(rig, id), ExitCode::Interrupted);
   }
@@ -447,7 +447,7 @@ TEST(AgentTest, AHostWithoutAMajorityNamesTheSilentHostsAndGoesOnWhenTheyAnswer)
   for (const HostId id : {0U, 1U}) {
     EXPECT_THAT(rig.hosts[id].agent->outage().value().silent, ElementsAre(2, 3, 4));
     EXPECT_THAT(rig.hosts[id].screen, HasSubstr("host3 (at3), host4 (at4) do not answer"));
-    EXPECT_EQ(told<SaveNow>(rig.find(id, worker(2 * id))).size(), 1U);
+    EXPECT_EQ(told<core::SaveNow>(rig.find(id, worker(2 * id))).size(), 1U);
   }
   const Time asked = rig.now;
   EXPECT_THAT(rig.ask(0, StopRun{}).error.value().what, HasSubstr("cannot reach a majority"));
@@ -540,11 +540,12 @@ TEST(AgentTest, CtrlCEndsEveryHostWhateverHasHappened) {
         for (HostId each = 0; each < count; ++each) {
           for (const std::uint32_t rank : {2 * each, 2 * each + 1}) {
             const Rig::Process* const script = rig.find(each, worker(rank));
-            if (script && !told<StopRequested>(script).empty()) rig.end(each, worker(rank), 130);
+            if (script && !told<core::StopRequested>(script).empty())
+              rig.end(each, worker(rank), 130);
           }
           const Rig::Process* const coordinator = rig.find(each, kCoordinator);
-          if (coordinator == nullptr || told<StopRequested>(coordinator).empty()) continue;
-          rig.say(each, kCoordinator, Stop{ExitCode::Interrupted});
+          if (coordinator == nullptr || told<core::StopRequested>(coordinator).empty()) continue;
+          rig.say(each, kCoordinator, core::Stop{ExitCode::Interrupted});
           if (rig.find(each, kCoordinator) != nullptr) rig.end(each, kCoordinator, 130);
         }
         ASSERT_LT(s, 60) << "seed " << seed << ", host " << id << ":\n" << rig.hosts[id].screen;
@@ -586,7 +587,7 @@ TEST(AgentTest, ARunAdvisesMoreServerHostsOnlyIfTheMastersLinkIsItsLimit) {
     rig.stats.model.max_shards = 100;
     rig.stats.workers.resize(8);
     for (int second = 0; second < 60; ++second) {
-      for (WorkerStats& each : rig.stats.workers) {
+      for (core::WorkerStats& each : rig.stats.workers) {
         each.pushed_bytes += bytes;
         each.busy += busy;
       }
@@ -627,9 +628,9 @@ TEST(AgentTest, AHostSpeaksOnlyForItself) {
     rig.give(0, Heard{1, report});
   }
   EXPECT_EQ(rig.map(0), before);
-  const std::vector<ProcessDied> deaths = told<ProcessDied>(rig.find(0, kCoordinator));
+  const std::vector<core::ProcessDied> deaths = told<core::ProcessDied>(rig.find(0, kCoordinator));
   EXPECT_FALSE(deaths.empty());
-  for (const ProcessDied& died : deaths) EXPECT_EQ(before.host_of(died.node), 1U);
+  for (const core::ProcessDied& died : deaths) EXPECT_EQ(before.host_of(died.node), 1U);
 }
 
 TEST(AgentTest, ALeaderThatLiesStartsNoFurtherProcessesAndKeepsTheOwner) {
@@ -659,7 +660,7 @@ TEST(AgentTest, AHostThatIsGoneNeverLearnsTheTokenAfterARevocation) {
   for (const std::uint32_t count : {2U, 3U, 4U}) {
     for (const bool is_lost : {false, true}) {
       SCOPED_TRACE(cat(count, " hosts, lost: ", is_lost));
-      Rig rig = training(count, {.is_script = true, .engine = Engine::Lockstep});
+      Rig rig = training(count, {.is_script = true, .engine = core::Engine::Lockstep});
       if (!is_lost) rig.give(1, kCtrlC);
       rig.hosts[1].side = 1;
       rig.run(20s);
@@ -677,7 +678,7 @@ TEST(AgentTest, AHostThatIsGoneNeverLearnsTheTokenAfterARevocation) {
 }
 
 TEST(AgentTest, AnExpiredTokenAdmitsNobodyButTheHostsStay) {
-  Options options{.is_script = true, .engine = Engine::Lockstep};
+  Options options{.is_script = true, .engine = core::Engine::Lockstep};
   options.token_lifetime = 60s;
   Rig rig = training(3, options);
   rig.hosts[1].side = 1;
@@ -698,4 +699,4 @@ TEST(AgentTest, AnExpiredTokenAdmitsNobodyButTheHostsStay) {
 }
 
 }  // namespace agent_test
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -5,7 +5,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A run that is cut short has little time, and needs its coordinator to save the last model.
 bool BestModelSearch::advance(const ClusterMap& map) {
@@ -14,7 +14,8 @@ bool BestModelSearch::advance(const ClusterMap& map) {
   if (source == nullptr) return false;
   Turn& turn = parts_.turn;
   if (fetch_ || !turn.has_come(attempts_.at(source->id).retry_at)) return true;
-  fetch_ = {.from = source->id, .part = ModelPart::BestModel, .is_urgent = true, .asked = turn.now};
+  fetch_ = {
+      .from = source->id, .part = core::ModelPart::BestModel, .is_urgent = true, .asked = turn.now};
   turn.emit(*fetch_);
   return true;
 }
@@ -22,12 +23,12 @@ bool BestModelSearch::advance(const ClusterMap& map) {
 // Returns null if no host can provide a better model than this host has.
 const Host* BestModelSearch::find_source(const ClusterMap& map) {
   constexpr int kMaxAttempts = 3;
-  SavedProgress best = fetched_;
+  core::SavedProgress best = fetched_;
   if (const Host* const self = map.find(parts_.self)) best.raise_to(self->offer.checkpoint);
   std::erase_if(attempts_, [&](const auto& each) { return map.find(each.first) == nullptr; });
   const Host* source = nullptr;
   for (const Host& host : map.hosts) {
-    const SavedProgress offered = offered_checkpoint(host);
+    const core::SavedProgress offered = offered_checkpoint(host);
     if (!offered.has_better_model(best)) continue;
     Attempts& attempts = attempts_[host.id];
     if (attempts.loss != offered.best_loss) attempts = {offered.best_loss, kMaxAttempts};
@@ -52,7 +53,7 @@ void BestModelSearch::take(const CheckpointFetched& fetched) {
 }
 
 // Among equal models, the one on a host that answers is easier to get.
-std::optional<RemoteBestModel> best_model_elsewhere(const ClusterMap& map, HostId self) {
+std::optional<core::RemoteBestModel> best_model_elsewhere(const ClusterMap& map, HostId self) {
   const auto rank = [](const Host& host) {
     return std::pair(*host.offer.checkpoint.best_loss, host.presence == Presence::Lost);
   };
@@ -62,7 +63,7 @@ std::optional<RemoteBestModel> best_model_elsewhere(const ClusterMap& map, HostI
     if (best == nullptr || rank(host) < rank(*best)) best = &host;
   }
   if (best == nullptr) return std::nullopt;
-  return RemoteBestModel{name_of(map, best->id), *best->offer.checkpoint.best_loss};
+  return core::RemoteBestModel{name_of(map, best->id), *best->offer.checkpoint.best_loss};
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -5,7 +5,7 @@
 
 #include "paceline/cluster/parts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A coordinator reads the loss to beat from the best model on its own disk. After a change of
 // leader, another host may have a better one. A BestModelSearch fetches that model before the
@@ -32,12 +32,12 @@ class BestModelSearch {
   const Host* find_source(const ClusterMap& map);
 
   Parts parts_;
-  SavedProgress fetched_;  // The map lists it only after the next coordinator has read it.
+  core::SavedProgress fetched_;  // The map lists it only after the next coordinator has read it.
   std::map<HostId, Attempts> attempts_;
   std::optional<FetchCheckpoint> fetch_;
 };
 
 // Returns the model with the lowest loss that the map lists for another host, also for a lost one.
-std::optional<RemoteBestModel> best_model_elsewhere(const ClusterMap& map, HostId self);
+std::optional<core::RemoteBestModel> best_model_elsewhere(const ClusterMap& map, HostId self);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

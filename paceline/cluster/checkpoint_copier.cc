@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 std::optional<HostId> copy_holder(const ClusterMap& map) {
   const Host* const leader = map.find(map.leader);
@@ -30,10 +30,10 @@ void CheckpointCopier::match(const ClusterMap& map) {
   }
   const Host* const leader = map.find(map.leader);
   if (fetch_ || map.stopping || leader == nullptr) return;
-  const SavedProgress offered = offered_checkpoint(*leader);
-  const std::optional<ModelPart> part = next_part(offered);
+  const core::SavedProgress offered = offered_checkpoint(*leader);
+  const std::optional<core::ModelPart> part = next_part(offered);
   if (!part || copy_holder(map) != parts_.self || !parts_.turn.has_come(retry_at_)) return;
-  if (part == ModelPart::BestModel) {
+  if (part == core::ModelPart::BestModel) {
     tried_.best_loss = offered.best_loss;
   } else {
     tried_.optimizer = offered.optimizer;
@@ -44,19 +44,20 @@ void CheckpointCopier::match(const ClusterMap& map) {
 }
 
 // The parts take turns, because on a slow link both may always be out of date.
-std::optional<ModelPart> CheckpointCopier::next_part(const SavedProgress& offered) const {
+std::optional<core::ModelPart> CheckpointCopier::next_part(
+    const core::SavedProgress& offered) const {
   const bool wants_checkpoint =
       offered.optimizer > saved_.optimizer && offered.optimizer != tried_.optimizer;
   const bool wants_best = offered.has_better_model(saved_) && offered.best_loss != tried_.best_loss;
-  if (wants_best && (!wants_checkpoint || last_part_ != ModelPart::BestModel))
-    return ModelPart::BestModel;
-  return wants_checkpoint ? std::optional(ModelPart::Optimizer) : std::nullopt;
+  if (wants_best && (!wants_checkpoint || last_part_ != core::ModelPart::BestModel))
+    return core::ModelPart::BestModel;
+  return wants_checkpoint ? std::optional(core::ModelPart::Optimizer) : std::nullopt;
 }
 
 void CheckpointCopier::take(const CheckpointFetched& fetched) {
   if (fetch_ != fetched.fetch) return;
   fetch_.reset();
-  const ModelPart part = fetched.fetch.part;
+  const core::ModelPart part = fetched.fetch.part;
   if (fetched.progress) {
     problems_.erase(part);
     return note(*fetched.progress);
@@ -66,7 +67,8 @@ void CheckpointCopier::take(const CheckpointFetched& fetched) {
     tried_ = {};
     retry_at_ = parts_.turn.now + parts_.options.lost_after;
   } else if (std::exchange(problems_[part], error.code) != error.code) {
-    const char* const what = part == ModelPart::BestModel ? "best model" : "newest checkpoint";
+    const char* const what =
+        part == core::ModelPart::BestModel ? "best model" : "newest checkpoint";
     parts_.turn.notify(cat("this machine has no copy of the run's ", what, ": ", to_string(error)));
   }
 }
@@ -77,4 +79,4 @@ void CheckpointCopier::add_to(HostReport& report) const {
       std::ranges::any_of(problems_, [](const auto& each) { return each.second == Code::Refused; });
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

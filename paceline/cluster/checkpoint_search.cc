@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 void CheckpointSearch::take(const CheckpointFetched& fetched) {
   if (fetching_ == fetched.fetch) fetched_ = fetched;
@@ -16,9 +16,9 @@ void CheckpointSearch::abandon_fetch() {
   if (!fetched_) fetching_.reset();
 }
 
-bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
-  const SavedProgress& own = map.find(parts_.self)->offer.checkpoint;
-  const SavedProgress before = own;
+bool CheckpointSearch::advance(ClusterMap& map, const core::RunStats* stats) {
+  const core::SavedProgress& own = map.find(parts_.self)->offer.checkpoint;
+  const core::SavedProgress before = own;
   list_checkpoints(map);
   // A worker of this host has ended, and has left its weights after the coordinator read the disk.
   const bool is_unread = own.exceeds(before) && (!stats || own.exceeds(stats->checkpoints.newest));
@@ -27,10 +27,10 @@ bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
   if (stats == nullptr) return false;
   // After a lost server, the planner has cleared this host's entry. The coordinator could read the
   // checkpoint, so the next leader must know of it if this host fails too.
-  if (map.stage == Stage::Restoring && map.engine == Engine::ParameterServer &&
+  if (map.stage == Stage::Restoring && map.engine == core::Engine::ParameterServer &&
       map.hosts.size() > 1)
     map.find(parts_.self)->offer.checkpoint.raise_to(stats->checkpoints.newest);
-  std::optional<SavedProgress> beyond = stats->checkpoints.awaits_beyond;
+  std::optional<core::SavedProgress> beyond = stats->checkpoints.awaits_beyond;
   if (!map.wants_checkpoints()) {
     for (const auto& [id, wait] : std::exchange(waits_, {})) {
       parts_.turn.notify(cat(name_of(map, id),
@@ -72,8 +72,9 @@ bool CheckpointSearch::finish_fetch(ClusterMap& map, bool is_awaited) {
   if (progress) {
     map.find(parts_.self)->offer.checkpoint.raise_to(*progress);
     // The host may have less than it has offered.
-    SavedProgress& offer = source->offer.checkpoint;
-    (fetch.part == ModelPart::Weights ? offer.weights : offer.optimizer) = progress->of(fetch.part);
+    core::SavedProgress& offer = source->offer.checkpoint;
+    (fetch.part == core::ModelPart::Weights ? offer.weights : offer.optimizer) =
+        progress->of(fetch.part);
     waits_.erase(from);
     return true;
   }
@@ -90,7 +91,7 @@ bool CheckpointSearch::finish_fetch(ClusterMap& map, bool is_awaited) {
 // Returns how long the run waits for a lost host. A lost master's checkpoint may be a single push
 // ahead of the workers. So a long wait must not exceed the time to train the difference again.
 Duration CheckpointSearch::wait_limit(const ClusterMap& map, const Host& host,
-                                      const SavedProgress& beyond, Duration trained) const {
+                                      const core::SavedProgress& beyond, Duration trained) const {
   constexpr Duration kShortWait = std::chrono::seconds(60);
   if (map.is_cut_short()) return {};
   const Duration limit = parts_.options.rejoin_timeout;
@@ -105,13 +106,15 @@ Duration CheckpointSearch::wait_limit(const ClusterMap& map, const Host& host,
 }
 
 // The hosts that are present come first, because they may be lost too while the run waits.
-void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond, Duration trained) {
+void CheckpointSearch::search(ClusterMap& map, const core::SavedProgress& beyond,
+                              Duration trained) {
   Turn& turn = parts_.turn;
   const auto has_newer_state = [&](const Host& host) {
     return offered_checkpoint(host).optimizer > beyond.optimizer;
   };
-  const ModelPart part =
-      std::ranges::any_of(map.hosts, has_newer_state) ? ModelPart::Optimizer : ModelPart::Weights;
+  const core::ModelPart part = std::ranges::any_of(map.hosts, has_newer_state)
+                                   ? core::ModelPart::Optimizer
+                                   : core::ModelPart::Weights;
   const auto rank = [&](const Host& host) {
     return std::pair(host.presence != Presence::Lost, host.offer.checkpoint.of(part));
   };
@@ -157,4 +160,4 @@ void CheckpointSearch::give_up(const ClusterMap& map, Host& host, const std::str
   waits_.erase(host.id);
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -7,7 +7,7 @@
 #include "paceline/cluster/parts.h"
 #include "paceline/cluster/reports.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // After a change of leader, the newest checkpoint may be on another disk. Each host reports its
 // checkpoints, and the map lists them. A coordinator that would go on from an older
@@ -25,7 +25,7 @@ class CheckpointSearch {
   void abandon_fetch();  // Another FetchCheckpoint has ended the one that was under way.
   // `stats` are those of this host's coordinator, or null. Returns true if this host has got a
   // newer checkpoint, so the run needs a new coordinator.
-  bool advance(ClusterMap& map, const RunStats* stats);
+  bool advance(ClusterMap& map, const core::RunStats* stats);
 
  private:
   struct Wait {
@@ -37,17 +37,18 @@ class CheckpointSearch {
   void list_checkpoints(ClusterMap& map);
   bool finish_fetch(ClusterMap& map, bool is_awaited);
   // `trained` is the length of the training so far.
-  void search(ClusterMap& map, const SavedProgress& beyond, Duration trained);
-  Duration wait_limit(const ClusterMap& map, const Host& host, const SavedProgress& beyond,
+  void search(ClusterMap& map, const core::SavedProgress& beyond, Duration trained);
+  Duration wait_limit(const ClusterMap& map, const Host& host, const core::SavedProgress& beyond,
                       Duration trained) const;
   void give_up(const ClusterMap& map, Host& host, const std::string& why);
 
   Parts parts_;
   const Reports& reports_;
-  std::map<HostId, SavedProgress> listed_;  // The last report of each host that the map has got.
-  std::map<HostId, Wait> waits_;            // The hosts with a newer checkpoint.
+  std::map<HostId, core::SavedProgress>
+      listed_;                    // The last report of each host that the map has got.
+  std::map<HostId, Wait> waits_;  // The hosts with a newer checkpoint.
   std::optional<FetchCheckpoint> fetching_;
   std::optional<CheckpointFetched> fetched_;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

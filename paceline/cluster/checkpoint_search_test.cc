@@ -5,7 +5,7 @@
 #include "paceline/core/machines.h"
 #include "tests/fixtures/cluster/testing.h"
 
-namespace paceline::core::agent::checkpoint_search_test {
+namespace paceline::cluster::checkpoint_search_test {
 
 using namespace std::chrono_literals;
 using testing::ElementsAre;
@@ -23,7 +23,7 @@ class CheckpointSearchTest : public testing::Test {
     rig_.stats.checkpoints.newest = {133, 133};
     rig_.run(3s);
     rig_.hosts[0].is_off = true;
-    rig_.stats = {.checkpoints = {.awaits_beyond = SavedProgress{}}};
+    rig_.stats = {.checkpoints = {.awaits_beyond = core::SavedProgress{}}};
     rig_.run(10s);
     leader_ = rig_.map(1).leader;
   }
@@ -43,10 +43,10 @@ class CheckpointSearchTest : public testing::Test {
   Rig::Node& leader() { return rig_.hosts[leader_]; }
   const CoordinatorStart& start() { return rig_.find(leader_, kCoordinator)->spawn.coordinator; }
   bool holds_the_coordinator() {
-    return Machines(rig_.map(leader_).machines(leader_), 0).has_newer_checkpoint({});
+    return core::Machines(rig_.map(leader_).machines(leader_), 0).has_newer_checkpoint({});
   }
 
-  Rig rig_{{.is_script = true, .engine = Engine::Lockstep}, 3};
+  Rig rig_{{.is_script = true, .engine = core::Engine::Lockstep}, 3};
   HostId leader_ = 0;
 };
 
@@ -56,7 +56,7 @@ TEST_F(CheckpointSearchTest, TakesTheCheckpointOfAMachineThatHasRebooted) {
   rig_.run(1s);
   EXPECT_THAT(sources(), ElementsAre(back));
   const std::uint64_t term = start().term;
-  rig_.give(leader_, CheckpointFetched{leader().fetches.back(), SavedProgress{133, 133}});
+  rig_.give(leader_, CheckpointFetched{leader().fetches.back(), core::SavedProgress{133, 133}});
   rig_.run(1s);
   EXPECT_EQ(start().term, term + 1);
   EXPECT_EQ(start().reached, 140U);
@@ -93,21 +93,21 @@ TEST_F(CheckpointSearchTest, AStopEndsTheWaitAndNamesTheMachine) {
 }
 
 TEST(CheckpointSearch, TakesNothingFromAnUntrustedMachine) {
-  Rig rig({.is_script = true, .engine = Engine::Lockstep, .trusts_all = false});
+  Rig rig({.is_script = true, .engine = core::Engine::Lockstep, .trusts_all = false});
   Offer offer = Rig::offer("rented");
   offer.checkpoint = {1000, 1000};
   rig.join(0, offer);
   rig.trains = true;
-  rig.stats.checkpoints.awaits_beyond = SavedProgress{};
+  rig.stats.checkpoints.awaits_beyond = core::SavedProgress{};
   rig.run(5s);
   rig.stats.checkpoints.newest = {5, 5};
   rig.run(5s);
   for (const HostId id : {0U, 1U}) EXPECT_THAT(rig.hosts[id].fetches, IsEmpty());
-  EXPECT_FALSE(Machines(rig.map(0).machines(0), 0).has_newer_checkpoint({}));
+  EXPECT_FALSE(core::Machines(rig.map(0).machines(0), 0).has_newer_checkpoint({}));
 }
 
 TEST(CheckpointCopier, OneOtherHostCopiesEachCheckpointUntilItsDiskIsFull) {
-  for (const Engine engine : {Engine::Lockstep, Engine::ParameterServer}) {
+  for (const core::Engine engine : {core::Engine::Lockstep, core::Engine::ParameterServer}) {
     Rig rig({.engine = engine}, 3);
     rig.trains = true;
     const auto write = [&](std::uint64_t samples) {
@@ -119,7 +119,7 @@ TEST(CheckpointCopier, OneOtherHostCopiesEachCheckpointUntilItsDiskIsFull) {
     write(20);
     ASSERT_EQ(fetches.size(), 1U) << "one copy runs at a time";
     EXPECT_FALSE(fetches[0].is_urgent);
-    rig.give(1, CheckpointFetched{fetches[0], SavedProgress{10, 10}});
+    rig.give(1, CheckpointFetched{fetches[0], core::SavedProgress{10, 10}});
     EXPECT_EQ(rig.map(0).find(1)->offer.checkpoint.optimizer, 10U);
     EXPECT_THAT(rig.hosts[2].fetches, IsEmpty());
     rig.give(1, CheckpointFetched{fetches.at(1), fail(Code::Refused, "the disk is full")});
@@ -136,7 +136,8 @@ TEST(CheckpointCopier, CopiesCheckpointsAndBestModelsInTurn) {
   for (std::uint64_t turn = 1; turn <= 4; ++turn) {
     rig.stats.checkpoints.newest = {turn, turn, 1 / static_cast<double>(turn)};
     rig.run(3s);
-    EXPECT_EQ(fetches.at(turn - 1).part, turn % 2 ? ModelPart::BestModel : ModelPart::Optimizer);
+    EXPECT_EQ(fetches.at(turn - 1).part,
+              turn % 2 ? core::ModelPart::BestModel : core::ModelPart::Optimizer);
     rig.give(1, CheckpointFetched{fetches.at(turn - 1)});
   }
 }
@@ -168,22 +169,22 @@ TEST(BestModelSearch, HoldsTheCoordinatorBackForALimitedTime) {
 }
 
 TEST(EarlyCheckpoints, ComeAfterTheStartAndWhenOneHostIsLeftWithTheModel) {
-  Rig rig({.is_script = true, .engine = Engine::Lockstep, .checkpoint_every = 1h}, 2);
+  Rig rig({.is_script = true, .engine = core::Engine::Lockstep, .checkpoint_every = 1h}, 2);
   rig.trains = true;
   rig.stats.model.parameter_count = 10'000'000;
-  rig.stats.workers.assign(4, {.state = WorkerStats::State::Computing});
+  rig.stats.workers.assign(4, {.state = core::WorkerStats::State::Computing});
   const auto requests_after = [&](int seconds) {
     for (int second = 0; second < seconds; ++second, ++rig.stats.samples.applied) rig.run(1s);
     return std::ranges::count_if(rig.find(0, kCoordinator)->told, [](const Command& command) {
-      return std::holds_alternative<SaveNow>(command);
+      return std::holds_alternative<core::SaveNow>(command);
     });
   };
   EXPECT_EQ(requests_after(4), 0) << "this model takes a while to write";
   EXPECT_EQ(requests_after(6), 1);
   ++rig.stats.checkpoints.written;
-  rig.stats.workers[2].state = WorkerStats::State::Out;
+  rig.stats.workers[2].state = core::WorkerStats::State::Out;
   EXPECT_EQ(requests_after(20), 1);
-  rig.stats.workers[3].state = WorkerStats::State::Idle;
+  rig.stats.workers[3].state = core::WorkerStats::State::Idle;
   EXPECT_EQ(requests_after(3), 2);
   ++rig.stats.checkpoints.written;
   EXPECT_EQ(requests_after(20), 2);
@@ -195,14 +196,14 @@ TEST(EarlyCheckpoints, GetRarerOnTheParameterServer) {
   for (int second = 0; second < 100; ++second, ++rig.stats.samples.applied) {
     rig.run(1s);
     for (const Command& command : std::exchange(rig.find(0, kCoordinator)->told, {}))
-      rig.stats.checkpoints.written += std::holds_alternative<SaveNow>(command) ? 1U : 0U;
+      rig.stats.checkpoints.written += std::holds_alternative<core::SaveNow>(command) ? 1U : 0U;
   }
   EXPECT_EQ(rig.stats.checkpoints.written, 3U);
 }
 
 TEST(RestartedHost, CountsAsLostBeforeItsMachineJoinsAgain) {
   for (const bool has_address : {true, false}) {
-    Rig rig({.is_script = true, .engine = Engine::Lockstep}, 2);
+    Rig rig({.is_script = true, .engine = core::Engine::Lockstep}, 2);
     Offer offer = Rig::offer("2");
     if (!has_address) offer.address.clear();
     const HostId old = rig.join(0, offer);
@@ -221,11 +222,11 @@ TEST(RestartedHost, CountsAsLostBeforeItsMachineJoinsAgain) {
 }
 
 TEST(RestartedHost, IsNoMachineThatOnlyHasTheSameName) {
-  Rig rig({.is_script = true, .engine = Engine::Lockstep});
+  Rig rig({.is_script = true, .engine = core::Engine::Lockstep});
   const HostId first = rig.join(0, Offer{.name = "clone", .key = "one", .workers = 1});
   rig.run(5s);
   rig.join(0, Offer{.name = "clone", .key = "two", .workers = 1});
   EXPECT_EQ(rig.map(0).find(first)->presence, Presence::Active);
 }
 
-}  // namespace paceline::core::agent::checkpoint_search_test
+}  // namespace paceline::cluster::checkpoint_search_test

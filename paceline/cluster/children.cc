@@ -4,7 +4,7 @@
 #include <chrono>
 #include <utility>
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 // Longest wait for the previous process, which may never end if it waits for a dead disk.
@@ -17,9 +17,9 @@ struct Notes {
   void operator()(const ModelSaved& saved) const { child.saved = saved; }
   void operator()(const CacheSaved&) const {}  // See CheckpointCopier.
   void operator()(const CannotStart& cannot) const {
-    child.stop = Stop{exit_code_of(cannot.error), to_string(cannot.error)};
+    child.stop = core::Stop{exit_code_of(cannot.error), to_string(cannot.error)};
   }
-  void operator()(const Stop& stop) const { child.stop = stop; }
+  void operator()(const core::Stop& stop) const { child.stop = stop; }
   void operator()(const WorkerRefused& refused) const { child.refusal = refused; }
   void operator()(const ReachedLoop&) const { child.has_reached_loop = true; }
   void operator()(const ScriptRefused&) const { child.is_script_refused = true; }
@@ -108,4 +108,4 @@ void Children::note(const ChildEnded& ended) {
   if (const std::optional<NodeId> node = node_of(ended.child)) children_.at(*node).ended = ended;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

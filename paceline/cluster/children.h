@@ -9,7 +9,7 @@
 
 #include "paceline/cluster/turn.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The state of one child process, collected from its events.
 struct Child {
@@ -18,11 +18,11 @@ struct Child {
   Time since{};                  // Time of its start.
   Time heard{};                  // Time of its last message.
   bool listens = false;
-  std::optional<Stop> stop = {};  // Set if its role has ended, or could not start.
+  std::optional<core::Stop> stop = {};  // Set if its role has ended, or could not start.
   std::optional<ChildEnded> ended = {};
 
   // ---- a coordinator
-  std::shared_ptr<const RunStats> stats = {};
+  std::shared_ptr<const core::RunStats> stats = {};
   std::optional<ModelSaved> saved = {};
 
   // ---- a worker
@@ -76,4 +76,4 @@ class Children {
   std::map<ChildId, Dismissed> dismissed_;  // Those that have not ended yet.
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 bool is_present(const Host& host) {
@@ -45,14 +45,15 @@ std::optional<HostId> ClusterMap::host_of(NodeId node) const {
   return host != nullptr && is_present(*host) ? id : std::nullopt;
 }
 
-std::vector<Machine> ClusterMap::machines(HostId here) const {
-  std::vector<Machine> all;
+std::vector<core::Machine> ClusterMap::machines(HostId here) const {
+  std::vector<core::Machine> all;
   for (const Host& host : hosts) {
-    Machine& machine = all.emplace_back(Machine{.first_worker = host.first_worker,
-                                                .workers = host.offer.workers,
-                                                .is_local = host.id == here,
-                                                .is_present = is_present(host),
-                                                .bytes_per_second = host.offer.bytes_per_second});
+    core::Machine& machine =
+        all.emplace_back(core::Machine{.first_worker = host.first_worker,
+                                       .workers = host.offer.workers,
+                                       .is_local = host.id == here,
+                                       .is_present = is_present(host),
+                                       .bytes_per_second = host.offer.bytes_per_second});
     machine.id = host.id;
     machine.round_trip = 1e-6 * host.offer.round_trip_microseconds;
     if (main_worker - host.first_worker < host.offer.workers) machine.main_worker = main_worker;
@@ -66,4 +67,4 @@ std::vector<Machine> ClusterMap::machines(HostId here) const {
   return all;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

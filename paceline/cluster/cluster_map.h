@@ -17,7 +17,7 @@
 //
 // The map says which hosts a run has, and where each process belongs. The leader changes it, a
 // majority commits it, and each agent makes its own processes match it (ADR 18).
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A host tells this about itself when it joins.
 struct Offer {
@@ -32,7 +32,7 @@ struct Offer {
   bool is_secondary = false;
   // The checkpoints and the best model of this run on its disk. The leader keeps this up to date,
   // and clears the checkpoints if it cannot get them.
-  SavedProgress checkpoint = {};
+  core::SavedProgress checkpoint = {};
   std::uint32_t round_trip_microseconds = 0;  // Round trip of its link. 0 means unknown.
   bool operator==(const Offer&) const = default;
 };
@@ -64,7 +64,7 @@ inline bool is_expelled(const Host& host) { return host.presence == Presence::Ex
 // weights, so the run takes none from a host that it does not trust. The run waits for a lost host
 // only if that host has newer weights. A lost leader often has a newer optimizer state than its
 // last copy.
-inline SavedProgress offered_checkpoint(const Host& host) {
+inline core::SavedProgress offered_checkpoint(const Host& host) {
   if (!host.is_trusted || is_expelled(host) || host.offer.address.empty()) return {};
   if (host.presence == Presence::Lost) return {.weights = host.offer.checkpoint.weights};
   return host.offer.checkpoint;
@@ -106,7 +106,7 @@ struct ClusterMap {
   // ---- processes
   HostId leader = 0;              // Host of the coordinator and the evaluator.
   std::uint64_t coordinator = 0;  // Number of coordinators before the present one.
-  Engine engine = Engine::ParameterServer;
+  core::Engine engine = core::Engine::ParameterServer;
   // Grows when all servers start again from the best model that is left.
   std::uint64_t generation = 0;
   std::vector<HostId> shards = {};  // The host of each server, or of each aggregator.
@@ -132,7 +132,7 @@ struct ClusterMap {
   // Such a run fetches a checkpoint only if it has lost its servers, and has nothing else to save.
   bool wants_checkpoints() const { return !is_cut_short() || stage == Stage::Restoring; }
   // Describes the hosts to a coordinator on the host `here`.
-  std::vector<Machine> machines(HostId here) const;
+  std::vector<core::Machine> machines(HostId here) const;
   bool operator==(const ClusterMap&) const = default;
 };
 
@@ -143,4 +143,4 @@ inline constexpr std::uint32_t kMaxWorkers = 1U << 16U;
 inline constexpr std::uint32_t kMaxShards = 1000;
 inline constexpr std::uint32_t kMaxServerHosts = 64;
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -6,7 +6,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr int kHeartbeatsInTimeout = 6;
@@ -648,4 +648,4 @@ const Host* Consensus::needless_voter() const {
   return find_peer([&](const Host& host) { return is_going(host) && is_dispensable(host); });
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -16,7 +16,7 @@
 // silent, both sides of a cut would train their own model. So a leader needs the votes of a
 // majority, which only one side can have. A run of two hosts may do without, because a majority of
 // two would survive no loss.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 struct ConsensusOptions {
   // A host that hears no leader calls an election after 1 to 1.5 timeouts.
@@ -169,4 +169,4 @@ class Consensus {
   std::vector<Outgoing> outgoing_;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -8,7 +8,7 @@
 
 // The hosts elect a leader and commit maps with these messages (consensus.h). Each may be lost,
 // repeated or late.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A candidate asks for a vote. With a pre-vote it only asks whether it would get one.
 struct RequestVote {
@@ -60,4 +60,4 @@ struct Latest {
 
 using ConsensusMessage = std::variant<RequestVote, Vote, Append, Accepted, Resign, Seek, Latest>;
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

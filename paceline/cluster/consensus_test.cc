@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/messages.h"
 
-namespace paceline::core::agent::consensus_test {
+namespace paceline::cluster::consensus_test {
 namespace {
 
 using namespace std::chrono_literals;
@@ -383,4 +383,4 @@ TEST(Consensus, RandomFaultsNeverGiveTwoHistoriesOrTwoLeases) {
 }
 
 }  // namespace
-}  // namespace paceline::core::agent::consensus_test
+}  // namespace paceline::cluster::consensus_test

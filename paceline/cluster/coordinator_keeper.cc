@@ -6,23 +6,24 @@
 
 #include "paceline/core/failures.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr std::size_t kMaxLosses = 100;
 
 bool rolls_back(const ClusterMap& map) {
-  return map.engine == Engine::ParameterServer && map.generation > 0 &&
+  return map.engine == core::Engine::ParameterServer && map.generation > 0 &&
          map.stage != Stage::Training;
 }
 
 }  // namespace
 
-RunHistory history_of(const CoordinatorStart& start, std::uint64_t generation,
-                      std::shared_ptr<const Checkpoint> resume, std::optional<RunStats> before) {
-  for (Failure loss : before ? start.losses : std::vector<Failure>{}) {
+core::RunHistory history_of(const CoordinatorStart& start, std::uint64_t generation,
+                            std::shared_ptr<const core::Checkpoint> resume,
+                            std::optional<core::RunStats> before) {
+  for (core::Failure loss : before ? start.losses : std::vector<core::Failure>{}) {
     loss.at = start.has_trained ? loss.at - before->started : Time{};
-    add_failure(*before, std::move(loss));
+    core::add_failure(*before, std::move(loss));
   }
   return {.resume = std::move(resume),
           .term = start.term,
@@ -38,7 +39,7 @@ void CoordinatorKeeper::replace(const ClusterMap& map, Time not_before) {
   not_before_ = not_before;
 }
 
-void CoordinatorKeeper::add_loss(const Failure& loss) {
+void CoordinatorKeeper::add_loss(const core::Failure& loss) {
   if (losses_.size() < kMaxLosses) losses_.push_back(loss);
 }
 
@@ -86,17 +87,17 @@ void CoordinatorKeeper::start(const ClusterMap& map, Time lease) {
 
 void CoordinatorKeeper::inform(const ClusterMap& map, Time lease) {
   Children& children = parts_.children;
-  if (std::exchange(lease_, lease) != lease) children.tell(kCoordinator, LeaseRenewed{lease});
+  if (std::exchange(lease_, lease) != lease) children.tell(kCoordinator, core::LeaseRenewed{lease});
   if (std::exchange(stamp_, map.stamp) != map.stamp) {
-    std::vector<Machine> machines = map.machines(parts_.self);
+    std::vector<core::Machine> machines = map.machines(parts_.self);
     if (machines != machines_) {
       machines_ = std::move(machines);
-      children.tell(kCoordinator, MachinesChanged{machines_});
+      children.tell(kCoordinator, core::MachinesChanged{machines_});
     }
   }
   if (map.stopping && map.stopping != stopping_) {
     stopping_ = map.stopping;
-    children.tell(kCoordinator, StopRequested{stopping_->exit_code, stopping_->why});
+    children.tell(kCoordinator, core::StopRequested{stopping_->exit_code, stopping_->why});
   }
 }
 
@@ -109,11 +110,11 @@ void CoordinatorKeeper::end_if_frozen(const Child& child) {
     return suspected_.reset();
   }
   if (suspected_ == Time::max()) return;  // It is killed already.
-  if (!suspected_ || turn.now > *suspected_ + kSecondLook + kFrozen) suspected_ = turn.now;
+  if (!suspected_ || turn.now > *suspected_ + kSecondLook + core::kFrozen) suspected_ = turn.now;
   if (!turn.has_come(*suspected_ + kSecondLook)) return;
   suspected_ = Time::max();
   turn.notify("the coordinator no longer responds");
   parts_.children.kill(kCoordinator);
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -7,12 +7,13 @@
 #include "paceline/cluster/reports.h"
 #include "paceline/core/options.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // Returns what a new coordinator inherits. `before` are the last statistics that its host
 // has seen of an earlier one.
-RunHistory history_of(const CoordinatorStart& start, std::uint64_t generation,
-                      std::shared_ptr<const Checkpoint> resume, std::optional<RunStats> before);
+core::RunHistory history_of(const CoordinatorStart& start, std::uint64_t generation,
+                            std::shared_ptr<const core::Checkpoint> resume,
+                            std::optional<core::RunStats> before);
 
 // A CoordinatorKeeper supervises the leader's coordinator for one term. It tells the coordinator
 // about the lease, the machines and a stop, and kills it if it freezes.
@@ -25,7 +26,7 @@ class CoordinatorKeeper {
 
   // Ends the present coordinator. The one that `map` names starts at `not_before` or later.
   void replace(const ClusterMap& map, Time not_before);
-  void add_loss(const Failure& loss);
+  void add_loss(const core::Failure& loss);
   // Returns true if it has started a coordinator. `is_current` is as in Planner::match().
   bool match(const ClusterMap& map, Time lease, bool is_current);
 
@@ -39,13 +40,13 @@ class CoordinatorKeeper {
   const Reports& reports_;
   std::optional<std::uint64_t> wanted_;  // The coordinator that has yet to start.
   Time not_before_{};
-  std::vector<Failure> losses_;
+  std::vector<core::Failure> losses_;
   // What the coordinator has been told.
   Stamp stamp_;
-  std::vector<Machine> machines_;
+  std::vector<core::Machine> machines_;
   Time lease_{};
   std::optional<RunEnd> stopping_;
   std::optional<Time> suspected_;  // Time at which its silence became too long.
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

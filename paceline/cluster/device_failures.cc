@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 // Between two steps, all scripts run the same code on the same data, such as a validation. Before
@@ -47,4 +47,4 @@ std::optional<RunEnd> find_script_fault(const ClusterMap& map, const Reports& re
   return std::nullopt;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

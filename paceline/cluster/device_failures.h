@@ -4,7 +4,7 @@
 
 #include "paceline/cluster/reports.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A broken GPU and a script's broken kernel raise the same errors. So the first such error only
 // costs its worker, and another worker gets the samples. This returns the run's end if that
@@ -14,4 +14,4 @@ namespace paceline::core::agent {
 // Samples that fail everywhere reach that host in the end.
 std::optional<RunEnd> find_script_fault(const ClusterMap& map, const Reports& reports);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -6,7 +6,7 @@
 #include "paceline/cluster/hosts.h"
 #include "paceline/core/batch_split.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 // Ten times what a parameter and Adam's two moments need at 200 MB/s.
@@ -14,24 +14,26 @@ constexpr Duration kWaitForAParameter = std::chrono::nanoseconds(600);
 // Scripts end at about the same time, and the final model follows. That needs no checkpoint.
 constexpr Duration kMinWait = std::chrono::seconds(1);
 
-bool has_model(const ClusterMap& map, const Host& host, const RunStats& stats) {
-  if (host.presence != Presence::Active || (!host.is_trusted && map.engine != Engine::Lockstep))
+bool has_model(const ClusterMap& map, const Host& host, const core::RunStats& stats) {
+  if (host.presence != Presence::Active ||
+      (!host.is_trusted && map.engine != core::Engine::Lockstep))
     return false;
-  if (map.engine == Engine::ParameterServer && holds_a_shard(map, host.id)) return true;
+  if (map.engine == core::Engine::ParameterServer && holds_a_shard(map, host.id)) return true;
   const std::size_t end =
       std::min<std::size_t>(host.first_worker + host.offer.workers, stats.workers.size());
   for (std::size_t rank = host.first_worker; rank < end; ++rank) {
-    const WorkerStats::State state = stats.workers[rank].state;
-    if (state != WorkerStats::State::Out && state != WorkerStats::State::Idle) return true;
+    const core::WorkerStats::State state = stats.workers[rank].state;
+    if (state != core::WorkerStats::State::Out && state != core::WorkerStats::State::Idle)
+      return true;
   }
   return false;
 }
 
 }  // namespace
 
-void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
+void EarlyCheckpoints::advance(const ClusterMap& map, const core::RunStats* stats) {
   if (parts_.options.checkpoint_every == Duration{} || map.stopping) return;
-  if (stats == nullptr || stats->phase != Phase::Training) return unsaved_.reset();
+  if (stats == nullptr || stats->phase != core::Phase::Training) return unsaved_.reset();
   Turn& turn = parts_.turn;
   if (!unsaved_ || unsaved_->written != stats->checkpoints.written) {
     const bool is_first = !unsaved_;
@@ -39,7 +41,7 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
     if (is_first) began_ = turn.now;
   }
   constexpr int kGrowth = 4;
-  const bool is_outgrown = map.engine == Engine::ParameterServer &&
+  const bool is_outgrown = map.engine == core::Engine::ParameterServer &&
                            turn.now - began_ >= kGrowth * (unsaved_->since - began_);
   if (unsaved_->since == began_ || is_outgrown) unsaved_->is_exposed = true;
   const auto holds = [&](const Host& host) { return has_model(map, host, *stats); };
@@ -54,10 +56,10 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
   const Duration wait =
       kWaitForAParameter * static_cast<std::int64_t>(stats->model.parameter_count);
   if (!turn.has_come(unsaved_->since + std::max(kMinWait, wait))) return;
-  const std::uint64_t positions = BatchSplit::of(stats->start).positions;
+  const std::uint64_t positions = core::BatchSplit::of(stats->start).positions;
   if (stats->samples.applied <= stats->checkpoints.newest.weights / positions) return;
   unsaved_->has_asked = true;
-  parts_.children.tell(kCoordinator, SaveNow{});
+  parts_.children.tell(kCoordinator, core::SaveNow{});
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

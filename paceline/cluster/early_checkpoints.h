@@ -5,7 +5,7 @@
 
 #include "paceline/cluster/parts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A coordinator writes a checkpoint after each interval. On unreliable hosts, no coordinator may
 // live that long. So the leader of several hosts asks for an earlier one at these moments:
@@ -21,7 +21,7 @@ class EarlyCheckpoints {
   explicit EarlyCheckpoints(Parts parts) : parts_(parts) {}
 
   // `stats` are those of this host's coordinator, or null.
-  void advance(const ClusterMap& map, const RunStats* stats);
+  void advance(const ClusterMap& map, const core::RunStats* stats);
 
  private:
   // The training since the coordinator's start, or since its last checkpoint.
@@ -38,4 +38,4 @@ class EarlyCheckpoints {
   std::optional<Time> shared_at_;   // Last time at which two hosts had the model.
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -8,7 +8,7 @@
 #include "paceline/cluster/eviction.h"
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
@@ -99,13 +99,13 @@ void Ending::watch_leader() {
 void Ending::save_servers_if_in_reach() {
   const ClusterMap& map = consensus_.committed();
   const auto is_heard = [&](HostId host) { return minority_.hears(host); };
-  if (map.engine == Engine::ParameterServer && std::ranges::all_of(map.shards, is_heard))
+  if (map.engine == core::Engine::ParameterServer && std::ranges::all_of(map.shards, is_heard))
     workers_.save_cache();
 }
 
 void Ending::give_up(Exit exit, const std::string& why) {
   parts_.children.dismiss(kCoordinator);
-  StopRequested stop{.exit_code = exit.exit_code, .why = why, .saves_cache = true};
+  core::StopRequested stop{.exit_code = exit.exit_code, .why = why, .saves_cache = true};
   if (signal_) stop.run_exit_code = exit.exit_code;  // The main script's handler then runs.
   save_servers_if_in_reach();
   workers_.tell_all(stop);
@@ -168,7 +168,7 @@ void Ending::begin_to_leave(ExitCode exit_code, const std::string& why, bool dra
   const bool saves = drains && (consensus_.is_leader() || minority_.is_alone());
   if (drains && minority_.is_alone()) save_servers_if_in_reach();
   leave_ = {exit_code, now, now + (saves ? kWritingCache : kScriptGrace)};
-  workers_.tell_all(StopRequested{exit_code, why, drains, saves});
+  workers_.tell_all(core::StopRequested{exit_code, why, drains, saves});
 }
 
 void Ending::leave() {
@@ -237,7 +237,7 @@ void Ending::close(Close close) {
   close_ = std::move(close);
   const RunEnd& end = close_->end;
   for (const NodeId node : parts_.children.nodes()) {
-    StopRequested stop{ExitCode::Ok, end.why};
+    core::StopRequested stop{ExitCode::Ok, end.why};
     if (node.role == Role::Worker) stop.run_exit_code = end.exit_code;
     parts_.children.tell(node, std::move(stop));
   }
@@ -311,4 +311,4 @@ void Ending::exit() {
   parts_.turn.emit(std::move(exit));
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

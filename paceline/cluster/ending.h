@@ -7,7 +7,7 @@
 #include "paceline/cluster/termination.h"
 #include "paceline/cluster/workers.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // A host that simply exits may take a shard, the newest model or the majority's last vote with it.
 // A host that waits for the others may never exit. So a host first hands over or saves what it has,
@@ -84,4 +84,4 @@ class Ending {
   bool has_exited_ = false;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

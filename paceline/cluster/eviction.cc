@@ -4,7 +4,7 @@
 
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 bool may_be_eviction(const RunEnd& signal, const Options& options) {
   return options.is_scheduled && signal.exit_code == ExitCode::Terminated;
@@ -38,4 +38,4 @@ std::optional<RunEnd> find_stop_signal(const ClusterMap& map, Reports& reports,
   return std::ranges::any_of(map.hosts, could_go_on) ? std::nullopt : signal_of(map.leader);
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

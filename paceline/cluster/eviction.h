@@ -9,7 +9,7 @@
 // reports the signal, and stays for one election timeout. If no other host could lead by then, the
 // job is cancelled, and the run saves and stops. Otherwise the host hands over and leaves. If the
 // signals of a cancellation are further apart, the hosts leave one by one, and the last one saves.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 bool may_be_eviction(const RunEnd& signal, const Options& options);
 
@@ -20,4 +20,4 @@ bool is_stop_by_owner(const RunEnd& signal, const ClusterMap& map, const Options
 std::optional<RunEnd> find_stop_signal(const ClusterMap& map, Reports& reports,
                                        const Options& options);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

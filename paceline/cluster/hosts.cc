@@ -8,7 +8,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 // With these lengths a map of kMaxHosts fits into one message.
@@ -251,4 +251,4 @@ void announce(const ClusterMap& before, const ClusterMap& map, const Parts& part
                       : "; saving the model (Ctrl+C once more: end at once, without it)"));
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -6,7 +6,7 @@
 #include "paceline/cluster/reports.h"
 
 // The leader changes the map's hosts with these functions. They erase only hosts without a vote.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // Adds the host with the lowest free ranks, unless the map has its key already.
 Status admit(ClusterMap& map, Offer offer, const Options& options);
@@ -40,4 +40,4 @@ std::string name_of(const ClusterMap& map, HostId host);  // "lab-2 (10.0.0.2:70
 // Tells the user of this host what has changed.
 void announce(const ClusterMap& before, const ClusterMap& map, const Parts& parts);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -14,7 +14,7 @@
 
 // This file defines the inputs and outputs of an agent. runtime/ carries them out with processes
 // and sockets, and sim/ with virtual ones.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The agent numbers its child processes. It never uses a number twice.
 using ChildId = std::uint64_t;
@@ -24,7 +24,7 @@ using ChildId = std::uint64_t;
 struct Listening {};  // Other processes can reach it now.
 // The coordinator sends this several times a second, and before each milestone takes effect.
 struct Stats {
-  std::shared_ptr<const RunStats> stats;
+  std::shared_ptr<const core::RunStats> stats;
 };
 // The coordinator has written the run's last model.
 struct ModelSaved {
@@ -33,7 +33,7 @@ struct ModelSaved {
 };
 // A worker has written its copy of the model to this host's disk.
 struct CacheSaved {
-  SavedProgress progress;
+  core::SavedProgress progress;
 };
 struct CannotStart {
   Error error;
@@ -61,7 +61,7 @@ struct OutOfMemory {
 };
 // Stop says why the child's role has ended.
 using Event =
-    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, WorkerRefused,
+    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, core::Stop, WorkerRefused,
                  ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed, ReachedLoop, ScriptRefused>;
 
 // ---- what people and new hosts ask ----
@@ -79,7 +79,7 @@ struct Remove {
   std::string machine;  // A host's name, address or id.
 };
 struct Revoke {};  // Changes the token.
-using Request = std::variant<Admit, StopRun, SaveNow, Remove, Revoke>;
+using Request = std::variant<Admit, StopRun, core::SaveNow, Remove, Revoke>;
 
 // ---- inputs ----
 
@@ -116,7 +116,7 @@ struct Asked {
 // that host's best model. It ends an earlier fetch.
 struct FetchCheckpoint {
   HostId from = 0;
-  ModelPart part = ModelPart::Optimizer;
+  core::ModelPart part = core::ModelPart::Optimizer;
   // The run waits for it, so it takes the whole link. If the disk is full, a checkpoint goes to
   // memory.
   bool is_urgent = false;
@@ -126,7 +126,7 @@ struct FetchCheckpoint {
 // After Code::Unavailable another try may succeed. Code::Refused means that this host has no room.
 struct CheckpointFetched {
   FetchCheckpoint fetch;
-  Result<SavedProgress> progress = SavedProgress{};
+  Result<core::SavedProgress> progress = core::SavedProgress{};
 };
 using Input =
     std::variant<Tick, Heard, Traffic, ChildSaid, ChildEnded, Signalled, Asked, CheckpointFetched>;
@@ -148,11 +148,11 @@ struct CoordinatorStart {
   std::uint64_t term = 0;   // See ClusterMap::coordinator.
   bool rolls_back = false;  // If the servers have no model yet, they get this host's best one.
   std::uint32_t servers = 0;
-  std::vector<Machine> machines = {};
+  std::vector<core::Machine> machines = {};
   Time lease = Time::max();  // See LeaseRenewed.
   bool has_trained = false;  // The first step lies in the past, so no quorum is needed.
   // The losses that ended the former coordinator, with times of this host's clock.
-  std::vector<Failure> losses = {};
+  std::vector<core::Failure> losses = {};
   std::uint64_t reached = 0;  // See RunHistory::reached.
 };
 struct Spawn {
@@ -167,8 +167,8 @@ struct Kill {
   ChildId child = 0;
 };
 // The child's role gets the command as an input.
-using Command =
-    std::variant<ProcessDied, StopRequested, SaveNow, MachinesChanged, LeaseRenewed, MainChanged>;
+using Command = std::variant<core::ProcessDied, core::StopRequested, core::SaveNow,
+                             core::MachinesChanged, core::LeaseRenewed, core::MainChanged>;
 struct Tell {
   ChildId child = 0;
   Command command;
@@ -176,7 +176,7 @@ struct Tell {
 // The user reads this text.
 struct Notify {
   std::string text;
-  Topic topic = {};
+  core::Topic topic = {};
 };
 
 struct Reply {
@@ -213,4 +213,4 @@ struct Outage {
 using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit, FetchCheckpoint>;
 using Outputs = std::vector<Output>;
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

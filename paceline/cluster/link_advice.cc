@@ -9,18 +9,19 @@
 #include "paceline/cluster/hosts.h"
 #include "paceline/cluster/placement.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
-void LinkAdvice::advance(const ClusterMap& map, const RunStats* stats) {
+void LinkAdvice::advance(const ClusterMap& map, const core::RunStats* stats) {
   constexpr Duration kWindow = std::chrono::seconds(15);
-  if (has_advised_ || stats == nullptr || stats->phase != Phase::Training) return last_.reset();
+  if (has_advised_ || stats == nullptr || stats->phase != core::Phase::Training)
+    return last_.reset();
   if (last_ && parts_.turn.now - last_->at < kWindow) return;
   const Traffic traffic = measure(map, *stats);
   if (last_ && last_->busy.size() == traffic.busy.size()) judge(map, *last_, traffic);
   last_ = traffic;
 }
 
-LinkAdvice::Traffic LinkAdvice::measure(const ClusterMap& map, const RunStats& stats) const {
+LinkAdvice::Traffic LinkAdvice::measure(const ClusterMap& map, const core::RunStats& stats) const {
   Traffic traffic{parts_.turn.now};
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     const std::optional<HostId> host = map.host_of(worker_node({rank}));
@@ -71,4 +72,4 @@ void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traff
                          fixed(std::min(needed, static_cast<double>(max_holders)), 0)));
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -6,7 +6,7 @@
 
 #include "paceline/cluster/parts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // LinkAdvice tells the user once if the links of the servers' hosts limit the run, and more hosts
 // could share that traffic. The sign is that all other hosts wait much, while their pushes and
@@ -16,7 +16,7 @@ class LinkAdvice {
   explicit LinkAdvice(Parts parts) : parts_(parts) {}
 
   // `stats` are those of this host's coordinator, or null.
-  void advance(const ClusterMap& map, const RunStats* stats);
+  void advance(const ClusterMap& map, const core::RunStats* stats);
 
  private:
   // Totals over the workers of the hosts without servers.
@@ -26,7 +26,7 @@ class LinkAdvice {
     double pulled = 0;
     std::map<std::uint32_t, Duration> busy = {};  // By rank.
   };
-  Traffic measure(const ClusterMap& map, const RunStats& stats) const;
+  Traffic measure(const ClusterMap& map, const core::RunStats& stats) const;
   void judge(const ClusterMap& map, const Traffic& before, const Traffic& after);
 
   Parts parts_;
@@ -34,4 +34,4 @@ class LinkAdvice {
   bool has_advised_ = false;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -15,7 +15,7 @@ std::string_view validate(Engine engine) {
 
 }  // namespace paceline::core
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The reader finds these rules by the namespace of their types.
 
@@ -87,4 +87,4 @@ Result<Message> decode(std::string_view bytes) {
   return message;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -11,7 +11,7 @@
 #include "paceline/cluster/consensus_messages.h"
 
 // Agents exchange these messages. Each may be lost, repeated or late.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // How a process has ended.
 struct Death {
@@ -62,9 +62,9 @@ struct HostReport {
   std::optional<RunEnd> script_end = {};  // The main script has ended here.
   std::optional<RunEnd> stop = {};        // Somebody has told this host to stop the run.
   bool is_leaving = false;
-  bool is_unfit = false;          // See Host::is_unfit.
-  SavedProgress checkpoint = {};  // The checkpoints that it has got since it joined.
-  bool is_disk_full = false;      // As in Host.
+  bool is_unfit = false;                // See Host::is_unfit.
+  core::SavedProgress checkpoint = {};  // The checkpoints that it has got since it joined.
+  bool is_disk_full = false;            // As in Host.
   bool operator==(const HostReport&) const = default;
 };
 
@@ -77,4 +77,4 @@ std::string encode(const Message& message);
 // sense.
 Result<Message> decode(std::string_view bytes);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

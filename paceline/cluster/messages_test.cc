@@ -3,7 +3,7 @@
 #include "paceline/base/random.h"
 #include "tests/fuzz/cluster/messages_fuzz_target.h"
 
-namespace paceline::core::agent::messages_test {
+namespace paceline::cluster::messages_test {
 
 TEST(AgentMessages, NoChangedByteCrashesAnAgent) {
   ClusterMap map = first_map({}, {.key = "0", .address = "a:1", .workers = 1}, "token", "owner");
@@ -23,4 +23,4 @@ TEST(AgentMessages, NoChangedByteCrashesAnAgent) {
   }
 }
 
-}  // namespace paceline::core::agent::messages_test
+}  // namespace paceline::cluster::messages_test

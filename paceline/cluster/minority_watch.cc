@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 void MinorityWatch::advance() {
   const Time now = parts_.turn.now;
@@ -68,4 +68,4 @@ std::string MinorityWatch::advice() const {
                  : ". If they have restarted or are gone, press Ctrl+C, and resume the run");
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

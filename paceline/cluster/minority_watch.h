@@ -10,7 +10,7 @@
 // A host without a majority cannot tell whether the others are dead, or train on without it. So it
 // can only say what it knows, save what it has, and wait. It admits nobody, because a host that has
 // restarted has forgotten its votes (ADR 18).
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // MinorityWatch measures how long this host has had no leader with a lease. After `lost_after` that
 // is no longer an election, and the watch describes the outage. Ending acts on it.
@@ -44,4 +44,4 @@ class MinorityWatch {
   std::optional<Outage> outage_;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -3,7 +3,7 @@
 #include "paceline/cluster/agent.h"
 #include "paceline/cluster/children.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // Each part of an agent works with these. They outlive the parts.
 struct Parts {
@@ -13,4 +13,4 @@ struct Parts {
   Children& children;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

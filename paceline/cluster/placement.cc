@@ -7,7 +7,7 @@
 
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 // Returns the hosts that may hold shards, except those whose link is much slower than the median.
@@ -87,4 +87,4 @@ std::vector<HostId> place_aggregators(const ClusterMap& map) {
   return shards;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -8,7 +8,7 @@
 
 // These pure functions say where servers and aggregators belong. Each step needs all servers, so
 // each host with a server can stop the run. That is why one host has them all by default (ADR 29).
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // With fewer hosts, all bytes cross the same link wherever the shards are.
 inline constexpr std::size_t kHostsToSpread = 3;
@@ -27,4 +27,4 @@ std::vector<HostId> place_shards(const ClusterMap& map, const Options& options);
 // Returns one aggregator for each suitable host, or none in a small run. Few of them change place.
 std::vector<HostId> place_aggregators(const ClusterMap& map);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -3,13 +3,13 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace placement_test {
 
 using testing::ElementsAre;
 
 ClusterMap map_of(const std::vector<std::uint64_t>& bandwidths) {
-  ClusterMap map{.engine = Engine::ParameterServer};
+  ClusterMap map{.engine = core::Engine::ParameterServer};
   for (const std::uint64_t bandwidth : bandwidths) {
     map.hosts.push_back({.id = map.next_host++,
                          .offer = {.address = "there", .workers = 1, .bytes_per_second = bandwidth},
@@ -56,4 +56,4 @@ TEST(PlacementTest, OtherAggregatorsKeepTheirPlaceWhenAHostIsLost) {
 }
 
 }  // namespace placement_test
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

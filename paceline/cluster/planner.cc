@@ -12,7 +12,7 @@
 #include "paceline/cluster/placement.h"
 #include "paceline/cluster/workers.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr Duration kAfterSaving = std::chrono::seconds(10);  // A stop may outlast save_timeout.
@@ -23,12 +23,12 @@ void request_stop(ClusterMap& map, const RunEnd& end) {
   if (!map.stopping || (is_urgent && !is_stop_request(map.stopping->exit_code))) map.stopping = end;
 }
 
-Failure failure_from(const Loss& loss, Time now) {
+core::Failure failure_from(const Loss& loss, Time now) {
   const Death& death = loss.death;
   return {.node = loss.node,
-          .cause = death.signal != 0      ? FailureCause::Signal
-                   : death.exit_code != 0 ? FailureCause::Exit
-                                          : FailureCause::Silence,
+          .cause = death.signal != 0      ? core::FailureCause::Signal
+                   : death.exit_code != 0 ? core::FailureCause::Exit
+                                          : core::FailureCause::Silence,
           .signal = static_cast<int>(death.signal),
           .exit_code = static_cast<int>(death.exit_code),
           .text = death.cause,
@@ -69,8 +69,8 @@ void Planner::plan(ClusterMap& map) {
   finish_removals(map);
   expire_token(map);
   if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
-  if (map.engine == Engine::ParameterServer) plan_shards(map);
-  if (map.engine == Engine::Lockstep) map.shards = place_aggregators(map);
+  if (map.engine == core::Engine::ParameterServer) plan_shards(map);
+  if (map.engine == core::Engine::Lockstep) map.shards = place_aggregators(map);
   if (checkpoints_.advance(map, stats())) next_coordinator(map, true, parts_.turn.now);
   early_checkpoints_.advance(map, stats());
   watch_coordinator(map);
@@ -94,7 +94,7 @@ void Planner::take_over(ClusterMap& map, Duration former_silence) {
   }
 }
 
-const RunStats* Planner::stats() const {
+const core::RunStats* Planner::stats() const {
   const Child* const child = parts_.children.find(kCoordinator);
   return child != nullptr ? child->stats.get() : nullptr;
 }
@@ -167,10 +167,10 @@ void Planner::plan_shards(ClusterMap& map) {
     parts_.children.tell(kCoordinator, process_died(loss->node, loss->death, false));
     if (map.stopping) return;
     parts_.turn.notify(cat(to_string(loss->node), " is lost: ", loss->death.cause),
-                       topic_of(Topic::Kind::Lost, loss->node));
+                       core::topic_of(core::Topic::Kind::Lost, loss->node));
   }
   if (loss || map.stopping) return;
-  if (stats() != nullptr && stats()->phase > Phase::Training) return;
+  if (stats() != nullptr && stats()->phase > core::Phase::Training) return;
   link_advice_.advance(map, stats());
   plan_move(map);
 }
@@ -182,7 +182,7 @@ void Planner::plan_move(ClusterMap& map) {
   if (map.stage == Stage::New) return follow_plan(map, true);
   if (stats() == nullptr || !stats()->training) return;
   // A coordinator ignores the request while it cannot make a checkpoint.
-  parts_.children.tell(kCoordinator, StopRequested{.exit_code = ExitCode::Ok, .stays = true});
+  parts_.children.tell(kCoordinator, core::StopRequested{.exit_code = ExitCode::Ok, .stays = true});
   asks_to_move_ = turn.now + parts_.options.election_timeout;
   turn.has_come(asks_to_move_);
 }
@@ -214,14 +214,15 @@ void Planner::watch_coordinator(ClusterMap& map) {
     termination_ = failure_termination(map, {Code::DeadlineExceeded, what}, kCoordinator);
     return;
   }
-  const Successor successor = child->stop ? child->stop->successor : Successor::None;
-  const bool needs_generation = successor == Successor::Generation;
-  if (successor != Successor::None && child->stop->exit_code == ExitCode::Ok && !lost_server_) {
+  const core::Successor successor = child->stop ? child->stop->successor : core::Successor::None;
+  const bool needs_generation = successor == core::Successor::Generation;
+  if (successor != core::Successor::None && child->stop->exit_code == ExitCode::Ok &&
+      !lost_server_) {
     return follow_plan(map, needs_generation);
   }
   const Loss loss{.node = kCoordinator,
                   .death = death_of(*child->ended),
-                  .has_given_up = child->stop && successor == Successor::None};
+                  .has_given_up = child->stop && successor == core::Successor::None};
   if (!child->has_ended_well() && !lost_server_ && recover(map, loss, needs_generation)) return;
   // A coordinator whose workers are all gone ends well if it has the result of the training.
   const bool misses_script =
@@ -247,14 +248,15 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
   }
   coordinator_.add_loss(failure_from(loss, parts_.turn.now));
   // This host's checkpoint may be damaged. Its entry must not hide a good copy on another host.
-  if (needs_generation && map.engine == Engine::ParameterServer && map.stage == Stage::Training)
+  if (needs_generation && map.engine == core::Engine::ParameterServer &&
+      map.stage == Stage::Training)
     map.find(parts_.self)->offer.checkpoint.forget_checkpoints();
   const std::uint64_t generation = map.generation;
   next_coordinator(map, needs_generation, *due);
   parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,
                          map.generation != generation ? "; the run goes on from the newest model"
                                                       : "; another one takes over"),
-                     topic_of(Topic::Kind::Lost, loss.node));
+                     core::topic_of(core::Topic::Kind::Lost, loss.node));
   return true;
 }
 
@@ -265,9 +267,10 @@ void Planner::next_coordinator(ClusterMap& map, bool needs_generation, Time not_
     const ServerReport* const server = reports_.of_server(map, index);
     needs_generation |= server != nullptr && server->death;
   }
-  if (needs_generation && map.engine == Engine::ParameterServer) shards_.begin_generation(map);
+  if (needs_generation && map.engine == core::Engine::ParameterServer)
+    shards_.begin_generation(map);
   ++map.coordinator;
   coordinator_.replace(map, not_before);
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -13,7 +13,7 @@
 #include "paceline/cluster/shard_planner.h"
 #include "paceline/cluster/termination.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // When a host comes or goes, shards, the coordinator and the main worker may need new
 // places. Agents that chose for themselves could start two servers for one shard. So only the
@@ -54,7 +54,7 @@ class Planner {
   void watch_coordinator(ClusterMap& map);
   bool recover(ClusterMap& map, const Loss& loss, bool needs_generation);
   void next_coordinator(ClusterMap& map, bool needs_generation, Time not_before);
-  const RunStats* stats() const;
+  const core::RunStats* stats() const;
 
   Parts parts_;
   Reports reports_;
@@ -76,4 +76,4 @@ class Planner {
   std::optional<Termination> termination_;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -5,7 +5,7 @@
 
 #include "paceline/cluster/children.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 void shorten(std::string& text) { text = text.substr(0, kMaxReportText); }
@@ -52,11 +52,13 @@ HostReport own_part(const ClusterMap& map, const Host& host, const HostReport& s
   return report;
 }
 
-ProcessDied ended_before(NodeId node) { return {.node = node, .cause = "it has ended before"}; }
+core::ProcessDied ended_before(NodeId node) {
+  return {.node = node, .cause = "it has ended before"};
+}
 
 }  // namespace
 
-ProcessDied process_died(NodeId node, const Death& death, bool returns) {
+core::ProcessDied process_died(NodeId node, const Death& death, bool returns) {
   return {node, static_cast<int>(death.exit_code), static_cast<int>(death.signal), death.cause,
           returns};
 }
@@ -136,4 +138,4 @@ void Reports::repeat_deaths() {
   }
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -6,7 +6,7 @@
 
 #include "paceline/cluster/turn.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The leader keeps the newest report of each host here, and when it last heard that host.
 //
@@ -29,7 +29,7 @@ class Reports {
   bool has_been_silent(HostId host, Duration time);
 
   // Returns what the coordinator has not heard yet.
-  std::map<NodeId, ProcessDied> take_deaths() { return std::exchange(deaths_, {}); }
+  std::map<NodeId, core::ProcessDied> take_deaths() { return std::exchange(deaths_, {}); }
   // A new coordinator would wait in vain for the workers that are gone.
   void repeat_deaths();
 
@@ -42,9 +42,9 @@ class Reports {
 
   Turn& turn_;
   std::map<HostId, Entry> hosts_;
-  std::map<NodeId, ProcessDied> deaths_;
+  std::map<NodeId, core::ProcessDied> deaths_;
 };
 
-ProcessDied process_died(NodeId node, const Death& death, bool returns);
+core::ProcessDied process_died(NodeId node, const Death& death, bool returns);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr std::size_t kMaxOpenRequests = kMaxHosts;
@@ -78,10 +78,11 @@ Status Requests::apply(ClusterMap& map, Open&, const StopRun& stop) const {
   return {};
 }
 
-Status Requests::apply(ClusterMap& map, Open& open, const SaveNow& save) const {
+Status Requests::apply(ClusterMap& map, Open& open, const core::SaveNow& save) const {
   if (open.is_applied) return {};
   const Child* const child = parts_.children.living(kCoordinator);
-  if (map.stopping || child == nullptr || !child->stats || child->stats->phase != Phase::Training) {
+  if (map.stopping || child == nullptr || !child->stats ||
+      child->stats->phase != core::Phase::Training) {
     return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
   }
   parts_.children.tell(kCoordinator, save);
@@ -157,4 +158,4 @@ void Requests::refuse_all(const Error& error) {
   for (const Open& open : std::exchange(open_, {})) parts_.turn.emit(Reply{open.asked.id, error});
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

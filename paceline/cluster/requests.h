@@ -5,7 +5,7 @@
 
 #include "paceline/cluster/parts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // Requests holds what people and new hosts have asked, until the committed map shows the result.
 //
@@ -33,7 +33,7 @@ class Requests {
 
   Status apply(ClusterMap& map, Open& open, const Admit& admit) const;
   Status apply(ClusterMap& map, Open& open, const StopRun& stop) const;
-  Status apply(ClusterMap& map, Open& open, const SaveNow& save) const;
+  Status apply(ClusterMap& map, Open& open, const core::SaveNow& save) const;
   Status apply(ClusterMap& map, Open& open, const Remove& remove) const;
   Status apply(ClusterMap& map, Open& open, const Revoke&) const;
   static bool is_done(const ClusterMap& map, const Open& open);
@@ -44,4 +44,4 @@ class Requests {
   std::vector<Open> open_;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -4,7 +4,7 @@
 #include <chrono>
 #include <utility>
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 std::optional<Time> Restarts::after_death(Time now, int signal) {
   constexpr auto kLongAgo = std::chrono::minutes(10);  // Time after which the budgets are reset.
@@ -21,4 +21,4 @@ std::optional<Time> Restarts::after_device_failure(Time now) {
   return ++device_failures_ > max_crashes_ ? std::nullopt : after_death(now, 0);
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

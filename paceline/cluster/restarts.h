@@ -5,7 +5,7 @@
 
 #include "paceline/base/time.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // All POSIX systems give these signals the same numbers.
 inline constexpr int kSigKill = 9;
@@ -32,4 +32,4 @@ class Restarts {
   Time last_{};  // Time at which the process last ended.
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -7,13 +7,13 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/placement.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 void Servers::match(const ClusterMap& map) {
   dismiss_unwanted(map);
   // A correct leader never exceeds this limit. It keeps a malicious leader from starting any number
   // of processes here.
-  const bool averages = parts_.options.engine == Engine::Lockstep;
+  const bool averages = parts_.options.engine == core::Engine::Lockstep;
   const std::uint32_t limit = averages ? 1 : wanted_shards(parts_.options);
   if (std::ranges::count(map.shards, parts_.self) > limit) return;
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
@@ -62,7 +62,7 @@ void Servers::keep_aggregator(const ClusterMap& map, NodeId node) {
       is_unfit_ |= !due;
       parts_.turn.notify(
           cat(to_string(node), " is lost: ", child->ended->cause, due ? "; restarting it" : ""),
-          topic_of(Topic::Kind::Lost, node));
+          core::topic_of(core::Topic::Kind::Lost, node));
     }
     parts_.children.dismiss(node);
   }
@@ -82,11 +82,11 @@ void Servers::start_anew(const ClusterMap& map) {
   aggregators_.clear();
   servers_.clear();
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
-    if (map.engine != Engine::ParameterServer || map.shards[index] != parts_.self) continue;
+    if (map.engine != core::Engine::ParameterServer || map.shards[index] != parts_.self) continue;
     servers_[server_node(index)] = {.index = index,
                                     .generation = map.generation,
                                     .death = Death{0, kSigKill, "its machine has trained alone"}};
   }
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

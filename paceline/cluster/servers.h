@@ -8,7 +8,7 @@
 #include "paceline/cluster/parts.h"
 #include "paceline/cluster/restarts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // Servers supervises the servers, or the aggregator, that the map puts on this host.
 //
@@ -40,4 +40,4 @@ class Servers {
   bool is_unfit_ = false;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

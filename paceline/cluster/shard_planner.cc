@@ -8,9 +8,10 @@
 #include "paceline/cluster/placement.h"
 #include "paceline/cluster/restarts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
-std::optional<Loss> ShardPlanner::find_loss(const ClusterMap& map, const RunStats* stats) const {
+std::optional<Loss> ShardPlanner::find_loss(const ClusterMap& map,
+                                            const core::RunStats* stats) const {
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
     if (std::optional<Loss> loss = loss_of(map, index, stats)) return loss;
   }
@@ -18,7 +19,7 @@ std::optional<Loss> ShardPlanner::find_loss(const ClusterMap& map, const RunStat
 }
 
 std::optional<Loss> ShardPlanner::loss_of(const ClusterMap& map, std::uint32_t index,
-                                          const RunStats* stats) const {
+                                          const core::RunStats* stats) const {
   const NodeId node = server_node(index);
   const HostId host = map.shards[index];
   const bool is_local = host == parts_.self;
@@ -60,4 +61,4 @@ void ShardPlanner::begin_generation(ClusterMap& map) const {
   if (map.stage == Stage::Training) map.stage = Stage::Restoring;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -8,7 +8,7 @@
 #include "paceline/cluster/parts.h"
 #include "paceline/cluster/reports.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The run has lost its coordinator, or a server.
 struct Loss {
@@ -26,14 +26,14 @@ class ShardPlanner {
   ShardPlanner(Parts parts, const Reports& reports) : parts_(parts), reports_(reports) {}
 
   // Returns the first lost server. `stats` may be null.
-  std::optional<Loss> find_loss(const ClusterMap& map, const RunStats* stats) const;
+  std::optional<Loss> find_loss(const ClusterMap& map, const core::RunStats* stats) const;
   // Returns true if the servers should move to other hosts now.
   bool wants_new_generation(const ClusterMap& map);
   void begin_generation(ClusterMap& map) const;
 
  private:
   std::optional<Loss> loss_of(const ClusterMap& map, std::uint32_t index,
-                              const RunStats* stats) const;
+                              const core::RunStats* stats) const;
 
   Parts parts_;
   const Reports& reports_;
@@ -41,4 +41,4 @@ class ShardPlanner {
   Time wanted_since_{};
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 constexpr Duration kEndGrace = std::chrono::seconds(2);
@@ -105,4 +105,4 @@ Exit follower_exit(const ClusterMap& map, HostId self, const RunEnd& end) {
   return exit;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

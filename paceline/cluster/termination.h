@@ -6,7 +6,7 @@
 #include "paceline/cluster/shard_planner.h"
 
 // These pure functions say how a host exits once its run is over.
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The leader has decided that the run is over.
 struct Termination {
@@ -29,4 +29,4 @@ Termination forced_termination(const ClusterMap& map, const RunEnd& end);
 // or with 4 if the run has failed.
 Exit follower_exit(const ClusterMap& map, HostId self, const RunEnd& end);
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

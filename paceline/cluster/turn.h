@@ -6,7 +6,7 @@
 
 #include "paceline/cluster/io.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The parts of an agent share one Turn. It knows the time of the current step, and collects the
 // step's outputs in order.
@@ -26,7 +26,7 @@ struct Turn {
   void emit(Effect&& effect) {
     outputs.emplace_back(std::forward<Effect>(effect));
   }
-  void notify(std::string text, Topic topic = {}) { emit(Notify{std::move(text), topic}); }
+  void notify(std::string text, core::Topic topic = {}) { emit(Notify{std::move(text), topic}); }
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 namespace {
 
 using ProcessState = WorkerReport::State;
@@ -66,7 +66,7 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
       parts_.children.dismiss(node);
     } else if (std::exchange(child->is_main, spawn.is_main) != spawn.is_main) {
       child->acts_as_main = false;
-      parts_.children.tell(node, MainChanged{spawn.is_main});
+      parts_.children.tell(node, core::MainChanged{spawn.is_main});
     }
   }
   if (slot.report.state != ProcessState::Returns || !may_start) return;
@@ -115,7 +115,7 @@ void Workers::listen(Slot& slot, const Child& child) {
   has_reached_loop_ |= child.has_reached_loop;
   const Child* const coordinator = parts_.children.find(kCoordinator);
   if (coordinator != nullptr && coordinator->stats) {
-    const std::vector<WorkerStats>& all = coordinator->stats->workers;
+    const std::vector<core::WorkerStats>& all = coordinator->stats->workers;
     slot.has_trained |= node.index < all.size() && all[node.index].steps > 0;
   }
   if (child.stop && child.stop->run_exit_code) {
@@ -156,7 +156,7 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
                                                      : "";
   if (has_left(child)) return parts_.turn.notify(cat(name, " has left: it was told to"));
   parts_.turn.notify(cat(name, " is lost: ", child.ended->cause, outlook),
-                     topic_of(Topic::Kind::Lost, slot.report.node));
+                     core::topic_of(core::Topic::Kind::Lost, slot.report.node));
 }
 
 // Returns false if the others should go on without the main script's process.
@@ -240,7 +240,7 @@ void Workers::save_cache() {
     if (node.role != Role::Worker || child == nullptr || child->stop) continue;
     if (!oldest || child->since < oldest->first) oldest = {child->since, node};
   }
-  if (oldest) parts_.children.tell(oldest->second, SaveNow{});
+  if (oldest) parts_.children.tell(oldest->second, core::SaveNow{});
 }
 
 bool Workers::have_stopped() const {
@@ -270,4 +270,4 @@ const Child* Workers::main_script() const {
   return nullptr;
 }
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

@@ -7,7 +7,7 @@
 #include "paceline/cluster/parts.h"
 #include "paceline/cluster/restarts.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 
 // The run's end if the main script is lost, and no other script can do its last work.
 RunEnd end_without_main_script();
@@ -75,4 +75,4 @@ class Workers {
   bool has_advised_ = false;
 };
 
-}  // namespace paceline::core::agent
+}  // namespace paceline::cluster

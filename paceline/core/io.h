@@ -19,6 +19,10 @@
 #include "paceline/core/topic.h"
 #include "paceline/protocol/messages.h"
 
+namespace paceline::parameter_server {
+class GradientEncoder;  // parameter_server/push/push.h
+}
+
 // The hard bugs of a distributed run depend on the order of messages, timeouts and deaths. A live
 // test rarely meets such an order, and cannot repeat it. So no role touches a socket, a clock or a
 // file, and the simulator can replay any of its runs from a seed.
@@ -30,10 +34,6 @@
 // runtime/ drives it with a clock and sockets, and sim/ with virtual ones. `now` never goes back.
 // The driver carries out the outputs in their order.
 namespace paceline::core {
-
-namespace ps {
-class GradientEncoder;  // parameter_server/push/push.h
-}
 
 // ---- inputs ----
 
@@ -199,7 +199,7 @@ struct Compute {
   std::uint32_t gradients = 1;              // Number of gradients to compute, one after the other.
   std::vector<Payload> parameters;          // [shards] Their dense values.
   std::vector<protocol::Parameters> heads;  // The messages that brought `parameters`.
-  std::shared_ptr<ps::GradientEncoder> encoder;
+  std::shared_ptr<parameter_server::GradientEncoder> encoder;
   // A driver may set this. The encoder calls it when a shard's payload is final from that byte on.
   std::function<void(std::uint32_t shard, Payload, std::size_t offset)> send_ahead = {};
   // [shards] The servers' own values, if they have sent those beside quantized `parameters`.
@@ -213,7 +213,7 @@ struct Compute {
 struct ComputeMore {
   std::uint32_t server = 0;
   protocol::Extend question;
-  std::shared_ptr<ps::GradientEncoder> encoder;
+  std::shared_ptr<parameter_server::GradientEncoder> encoder;
 };
 // A server asks its compute thread to call this. TimerId::Wake fires afterwards.
 struct Decode {

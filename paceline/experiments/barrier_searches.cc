@@ -5,7 +5,7 @@
 #include <limits>
 #include <utility>
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 using Superstep = sync::Superstep<double>;
@@ -123,4 +123,4 @@ std::span<const BarrierSearch> barrier_searches() {
   return all;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

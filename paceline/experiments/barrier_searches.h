@@ -15,7 +15,7 @@
 // bulk synchronous parallel model", DSAA 2021 (ZipLineOpt, ZipLineOptBS). Deviation: the ZipLines
 // stop when the timeline ends while they lack a worker; the papers do not say what then. The
 // authors' container is not published; ours is a vector.
-namespace paceline::lab {
+namespace paceline::experiments {
 
 using Ends = std::span<const std::vector<double>>;  // They must pass sync::check_ends().
 
@@ -27,4 +27,4 @@ struct BarrierSearch {
 };
 std::span<const BarrierSearch> barrier_searches();
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -6,7 +6,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace barrier_searches_test {
 
 using Matrix = std::vector<std::vector<double>>;
@@ -67,4 +67,4 @@ TEST(BarrierSearches, WhereFullGridScanMissesTheBest) {
 }
 
 }  // namespace barrier_searches_test
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -11,7 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/experiments/cluster_spec.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 using FileJson = nlohmann::json;
@@ -384,4 +384,4 @@ Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& wher
   }
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

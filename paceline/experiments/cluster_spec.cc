@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr std::size_t kMaxPreemptions = 1'000'000;  // For all workers together.
@@ -93,4 +93,4 @@ Time put(const ClusterSpec& cluster, sim::Scenario& scenario) {
   return known_until;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

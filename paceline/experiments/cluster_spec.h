@@ -12,7 +12,7 @@
 #include "paceline/sim/scenario.h"
 
 // A ClusterSpec says how fast each worker computes, which links it has, and when it comes and goes.
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // The worker is there from `joins` on; it may go and come back.
 struct PresenceSpec {
@@ -73,4 +73,4 @@ Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& w
 // preemptions is drawn, so it returns the time up to which the scenario is complete.
 Time put(const ClusterSpec& cluster, sim::Scenario& scenario);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -16,7 +16,7 @@
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace cluster_spec_test {
 
 using std::chrono::milliseconds;
@@ -286,9 +286,9 @@ sync::Event pushed(int at, std::uint32_t worker, Incarnation incarnation, Step s
   return {.now = seconds(at), .what = sync::Pushed{{WorkerId{worker}, incarnation, step}}};
 }
 
-ClusterSpec cluster_of(const std::vector<core::ps::DecisionLine>& lines) {
+ClusterSpec cluster_of(const std::vector<parameter_server::DecisionLine>& lines) {
   std::stringstream text;
-  for (const core::ps::DecisionLine& line : lines) text << to_json(line) << '\n';
+  for (const parameter_server::DecisionLine& line : lines) text << to_json(line) << '\n';
   auto cluster = cluster_of_run(text, "d.jsonl");
   EXPECT_TRUE(cluster.has_value()) << to_string(cluster.error());
   return cluster ? std::move(*cluster) : ClusterSpec{};
@@ -317,13 +317,13 @@ TEST(Run, AStepIsFromAReleaseToItsPush) {
 }
 
 TEST(Run, WhoWasAlwaysCancelledIsNamed) {
-  const core::ps::DecisionLine lines[] = {
+  const parameter_server::DecisionLine lines[] = {
       {joined(0, 0), {.release = {WorkerId{0}}}},
       {joined(0, 1), {.release = {WorkerId{1}}}},
       {pushed(2, 0, 1, 0), {.cancel = {WorkerId{1}}, .release = {WorkerId{0}, WorkerId{1}}}},
   };
   std::stringstream text;
-  for (const core::ps::DecisionLine& line : lines) text << to_json(line) << '\n';
+  for (const parameter_server::DecisionLine& line : lines) text << to_json(line) << '\n';
   EXPECT_THAT(to_string(cluster_of_run(text, "d.jsonl").error()),
               HasSubstr("worker 1 was cancelled before each of its pushes"));
 }
@@ -363,8 +363,8 @@ TEST(Run, ALineThatIsNoneIsNamed) {
   EXPECT_THAT(other.what, Not(HasSubstr("torn")));
   std::istringstream nothing("");
   EXPECT_THAT(to_string(cluster_of_run(nothing, "d.jsonl").error()), HasSubstr("no worker pushes"));
-  core::ps::DecisionLine late{.event = {.now = seconds(2), .what = sync::Joined{{0}}}};
-  core::ps::DecisionLine early{.event = {.now = seconds(1), .what = sync::Joined{{1}}}};
+  parameter_server::DecisionLine late{.event = {.now = seconds(2), .what = sync::Joined{{0}}}};
+  parameter_server::DecisionLine early{.event = {.now = seconds(1), .what = sync::Joined{{1}}}};
   std::istringstream back(cat(to_json(late), "\n\n", to_json(early), "\n"));
   EXPECT_THAT(to_string(cluster_of_run(back, "d.jsonl").error()),
               HasSubstr("d.jsonl:3: time goes back here"));
@@ -447,4 +447,4 @@ TEST(Corpus, IsReadOrRefused) {
 }
 
 }  // namespace cluster_spec_test
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -20,7 +20,7 @@
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/table.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 using Json = nlohmann::ordered_json;
@@ -191,20 +191,20 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
       {"exact", is_exact(question, trial)},
       {"assignment", std::move(assignment)},
       {"load", std::move(load)},
-      {"rank", report::or_null(question.rank)},
+      {"rank", monitoring::or_null(question.rank)},
       {"floats_sent", floats_sent(question)},
       {"indices_sent", question.decomposition ? Json(coding::index_count(*question.rank)) : Json()},
       {"floats_full", question.size},
-      {"floats_rank_agnostic", report::or_null(floats_rank_agnostic(question))},
-      {"floats_sufficient_factors", report::or_null(floats_sufficient_factors(question))},
-      {"lower_bound", report::or_null(lower_bound(question))},
+      {"floats_rank_agnostic", monitoring::or_null(floats_rank_agnostic(question))},
+      {"floats_sufficient_factors", monitoring::or_null(floats_sufficient_factors(question))},
+      {"lower_bound", monitoring::or_null(lower_bound(question))},
       {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
       {"exhaustive", trial ? Json(trial->exhaustive) : Json()},
       {"worst_relative_error",
-       {{"float32", report::or_null(trial ? trial->error_float : std::nullopt)},
-        {"float64", report::or_null(trial ? trial->error_double : std::nullopt)}}},
+       {{"float32", monitoring::or_null(trial ? trial->error_float : std::nullopt)},
+        {"float64", monitoring::or_null(trial ? trial->error_double : std::nullopt)}}},
       {"worst_condition",
-       report::or_null(trial ? std::optional(trial->amplification) : std::nullopt)},
+       monitoring::or_null(trial ? std::optional(trial->amplification) : std::nullopt)},
       {"encode_bytes_per_second", speed.encode},
       {"decode_bytes_per_second", speed.decode},
       {"memcpy_bytes_per_second", speed.copy}};
@@ -241,12 +241,12 @@ std::string percent_text(std::uint64_t part, std::uint64_t whole, int decimals) 
 
 // Compares this code with its rivals and with the bound.
 std::string comparison_text(const CodeQuestion& question) {
-  using enum report::Table::Align;
+  using enum monitoring::Table::Align;
   const CodeShape& shape = question.code->shape();
-  report::Table table({{"for one worker"},
-                       {"floats sent", Right},
-                       {"of the gradient", Right},
-                       {"batch computed", Right}});
+  monitoring::Table table({{"for one worker"},
+                           {"floats sent", Right},
+                           {"of the gradient", Right},
+                           {"batch computed", Right}});
   const auto add = [&](const char* name, std::optional<std::uint64_t> sent,
                        const std::string& work) {
     if (sent) table.add({name, cat(*sent), percent_text(*sent, question.size, 2), work});
@@ -296,7 +296,7 @@ std::string text_of(const CodeQuestion& question, const std::optional<coding::Tr
       cat(question.spec, " of ", shape.workers, " workers, ", shape.partitions, " partitions: any ",
           shape.workers - shape.stragglers, " give ", result_text(question, trial), "\n\n");
   out += cat(drawn(code), "\n", comparison_text(question), rank_notes(question));
-  report::Table table({{""}, {"", report::Table::Align::Right}});
+  monitoring::Table table({{""}, {"", monitoring::Table::Align::Right}});
   if (trial) {
     table.add({cat("sets of ", shape.workers - shape.stragglers, " workers tried"),
                cat(trial->exhaustive ? "all " : "", trial->survivor_sets.size())});
@@ -340,4 +340,4 @@ int cmd_code(const CodeArgs& args) {
   return 0;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

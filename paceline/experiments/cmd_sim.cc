@@ -22,12 +22,12 @@
 #include "paceline/monitoring/report/report.h"
 #include "paceline/monitoring/report/table.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 namespace fs = std::filesystem;
-using report::Json;
-using report::Table;
+using monitoring::Json;
+using monitoring::Table;
 
 // Returns `file`, or one file per policy if there are several: d.bsp.jsonl, d.ssp_3.jsonl.
 std::vector<std::string> decision_files(const std::string& file,
@@ -69,11 +69,11 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
 
 // The curves and timelines are those of each policy's first seed.
 std::string comparison_html(const Comparison& comparison) {
-  std::vector<report::ReportRun> runs;
+  std::vector<monitoring::ReportRun> runs;
   for (const PolicyOutcome& policy : comparison.policies) {
     runs.push_back({summary_of(comparison, policy), {}, policy.history, policy.policy});
   }
-  Json data = report::page_data(runs);
+  Json data = monitoring::page_data(runs);
   for (const FailedPolicy& each : comparison.failed) {
     data["problems"].push_back(cat("No metrics of ", each.policy, ": ", to_string(each.error)));
   }
@@ -81,7 +81,7 @@ std::string comparison_html(const Comparison& comparison) {
     data["problems"].push_back(cat("The dashboard shows the first ", kRecordedWorkers, " of ",
                                    comparison.workers, " workers. Its totals count all."));
   }
-  return page::report_html(data);
+  return monitoring::report_html(data);
 }
 
 // ---- the table ----
@@ -231,7 +231,7 @@ int cmd_sim(const SimArgs& args, const Program& program) {
   if (!comparison) return report_error(comparison.error(), args.json);
   if (args.json) {
     nlohmann::ordered_json json = to_json(*comparison);
-    json["report"] = report::or_null(args.report);
+    json["report"] = monitoring::or_null(args.report);
     json["decisions"] = decisions;
     print_json(json);
     return 0;
@@ -251,4 +251,4 @@ int cmd_sim(const SimArgs& args, const Program& program) {
   return 0;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -17,11 +17,11 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/sync/zipline.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 using Json = nlohmann::ordered_json;
-using report::Table;
+using monitoring::Table;
 
 Result<std::string> read(const std::string& file) {
   if (file == "-") {
@@ -120,4 +120,4 @@ int cmd_zipline(const ZiplineArgs& args) {
   return 0;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

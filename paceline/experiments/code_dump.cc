@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/store/run_folder.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 namespace fs = std::filesystem;
@@ -86,4 +86,4 @@ Status dump_code(const std::string& folder, coding::GradientCode& code, const co
   return ok;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

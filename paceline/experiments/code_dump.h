@@ -5,7 +5,7 @@
 #include "paceline/base/result.h"
 #include "paceline/coding/trial.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 inline constexpr std::uint64_t kMaxDumped = 10'000'000;  // Maximum floats in a dump.
 
@@ -14,4 +14,4 @@ inline constexpr std::uint64_t kMaxDumped = 10'000'000;  // Maximum floats in a 
 Status dump_code(const std::string& folder, coding::GradientCode& code, const coding::Trial& trial,
                  bool with_vectors);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

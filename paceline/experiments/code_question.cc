@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/coding/registry.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr std::uint64_t kMaxNumbers = std::uint64_t{1} << 32U;  // of a gradient
@@ -102,4 +102,4 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
   return question;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -9,7 +9,7 @@
 #include "paceline/coding/trial.h"
 #include "paceline/experiments/commands.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // What `paceline code` is asked for, read and made.
 struct CodeQuestion {
@@ -29,4 +29,4 @@ struct CodeQuestion {
 // An error names the option that is wrong.
 Result<CodeQuestion> read_question(const CodeArgs& args);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

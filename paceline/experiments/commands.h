@@ -9,7 +9,7 @@
 
 // Each command of paceline-experiments is a function in cmd_NAME.cc that turns its options into an
 // exit code. program.cc declares the options.
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // These commands speak as all others do.
 using launch::check_writable;
@@ -57,4 +57,4 @@ int cmd_sim(const SimArgs& args, const Program& program);
 int cmd_zipline(const ZiplineArgs& args);
 int cmd_code(const CodeArgs& args);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

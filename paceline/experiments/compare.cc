@@ -14,7 +14,7 @@
 #include "paceline/sim/simulate.h"
 #include "paceline/sync/registry.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 // Without training, the model has one float for each server and component of the code. Each
@@ -131,7 +131,7 @@ class Job {
       : experiment_(experiment), machine_(machine), candidate_(candidate), seed_(seed) {}
 
   // Either pointer may be null.
-  Result<Outcome> run(report::Json* history, std::vector<PushRecord>* pushes) {
+  Result<Outcome> run(monitoring::Json* history, std::vector<PushRecord>* pushes) {
     Sources sources;
     if (experiment_.training) {
       auto made = experiment_.training->make(seed_);
@@ -143,7 +143,8 @@ class Job {
       }
       if (is_coded()) {
         const auto workers = static_cast<std::uint32_t>(experiment_.cluster.workers.size());
-        const auto plan = core::ps::coded::library().plan({candidate().policy, workers, seed_});
+        const auto plan =
+            parameter_server::coded::library().plan({candidate().policy, workers, seed_});
         if (!plan) return fail(plan.error());
         if (auto ok = (*plan)->check(sources.gradients->tensors()); !ok) return fail(ok.error());
       }
@@ -200,7 +201,7 @@ class Job {
     if (experiment_.seconds) scenario.stop_at = from_seconds(*experiment_.seconds);
     if (experiment_.training) scenario.run = experiment_.training->run;
     known_until_ = put(experiment_.cluster, scenario);
-    core::ps::CoordinatorOptions& run = scenario.run;
+    parameter_server::CoordinatorOptions& run = scenario.run;
     std::uint32_t components = 1;
     if (experiment_.training) {
       run.evaluation.enabled = sources.evaluation != nullptr;
@@ -306,7 +307,8 @@ class Job {
         where);
   }
 
-  Outcome outcome_of(const sim::SimResult& result, const core::ps::CoordinatorOptions& run) const {
+  Outcome outcome_of(const sim::SimResult& result,
+                     const parameter_server::CoordinatorOptions& run) const {
     const core::RunStats& stats = result.stats;
     Outcome outcome{.seed = seed_,
                     .seconds = to_seconds(stats.last_applied - stats.started),
@@ -476,4 +478,4 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
   return comparison;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -21,7 +21,7 @@
 
 // The simulator runs one cluster under several policies, each with several seeds. It uses the
 // roles and policies of a live run, on virtual time.
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // The times of a push are virtual seconds since the first release.
 struct PushRecord {
@@ -68,7 +68,7 @@ struct Outcome {
 struct PolicyOutcome {
   std::string policy;              // With every option spelled out.
   std::vector<Outcome> outcomes;   // One for each seed.
-  report::Json history;            // Of the first seed, for the dashboard.
+  monitoring::Json history;        // Of the first seed, for the dashboard.
   std::vector<PushRecord> pushes;  // The first seed's applied pushes come first, in order.
 };
 
@@ -95,7 +95,7 @@ using core::Sources;
 // With Training, the simulated workers compute real gradients.
 struct Training {
   // The experiment replaces the workers, the servers and the seed of these options.
-  core::ps::CoordinatorOptions run;
+  parameter_server::CoordinatorOptions run;
   std::uint64_t dataset_size = 0;
   core::SourcesFactory make;  // Each simulating thread calls it once.
   // Like `make`, but its evaluation uses validation data. May be empty.
@@ -153,4 +153,4 @@ struct Machine {
 // the result depends on the experiment alone.
 Result<Comparison> compare(const Experiment& experiment, const Machine& machine);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

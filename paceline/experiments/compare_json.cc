@@ -9,12 +9,12 @@
 #include "paceline/experiments/winner.h"
 #include "paceline/monitoring/report/summary.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
-using report::Json;
-using report::list_of;
-using report::or_null;
+using monitoring::Json;
+using monitoring::list_of;
+using monitoring::or_null;
 using Metric = std::function<std::optional<double>(const Outcome&)>;
 
 // Whole numbers become JSON integers.
@@ -56,8 +56,8 @@ Json by_worker(const PolicyOutcome& policy, std::vector<Value> Outcome::*metric)
 Json evaluation_json(const core::EvaluationStats& each) {
   return {{"seconds", to_seconds(each.at)},
           {"samples", each.samples},
-          {"test_accuracy", report::or_null(each.accuracy)},
-          {"test_loss", report::or_null(each.loss)}};
+          {"test_accuracy", monitoring::or_null(each.accuracy)},
+          {"test_loss", monitoring::or_null(each.loss)}};
 }
 
 Json seed_json(const Outcome& outcome) {
@@ -80,7 +80,7 @@ double events_per_second(const PolicyOutcome& policy) {
 }
 
 Json failed_json(const FailedPolicy& failed) {
-  return {{"policy", failed.policy}, {"error", report::error_json(failed.error)["error"]}};
+  return {{"policy", failed.policy}, {"error", monitoring::error_json(failed.error)["error"]}};
 }
 
 double mean_staleness(const Outcome& outcome) {
@@ -188,4 +188,4 @@ Json to_json(const Comparison& comparison) {
           {"winner", winner_json(comparison)}};
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

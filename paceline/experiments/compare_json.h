@@ -4,7 +4,7 @@
 
 #include "paceline/experiments/compare.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // Returns what `paceline sim --json` prints (docs/reference/json.md): the means over the seeds,
 // their spread, and each seed's own metrics.
@@ -23,4 +23,4 @@ Spread spread_of(const PolicyOutcome& policy,
 // The unit is samples per second with training, and batches per second without.
 Spread throughput_of(const PolicyOutcome& policy);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

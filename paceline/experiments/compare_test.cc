@@ -10,7 +10,7 @@
 #include "paceline/sim/quadratic.h"
 #include "paceline/sync/registry.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace compare_test {
 
 using ::testing::ElementsAre;
@@ -395,4 +395,4 @@ TEST(Spelling, BackupMustWaitForSomebody) {
 }
 
 }  // namespace compare_test
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

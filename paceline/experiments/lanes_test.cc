@@ -9,10 +9,10 @@
 #include "tests/sim/checked_run.h"
 
 // The simulators know how long each worker has computed, so they can check the lanes.
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace lanes_test {
 
-using enum report::WorkerState;
+using enum monitoring::WorkerState;
 using std::chrono::milliseconds;
 
 constexpr double kStep = 1.6;  // Seconds for a batch at speed 1.
@@ -26,18 +26,18 @@ struct Watch {
       for (const core::Output& output : outputs) lanes.on_output(now, output);
       if (!stats.training || (now < next && stats.phase == core::Phase::Training)) return;
       next = now + milliseconds(100);
-      report::Frame frame{.seconds = to_seconds(now - stats.started)};
+      monitoring::Frame frame{.seconds = to_seconds(now - stats.started)};
       lanes.drain_into(frame, stats);
       barriers += frame.barriers.size();
-      for (const report::LeftOut& work : frame.left_out)
+      for (const monitoring::LeftOut& work : frame.left_out)
         left_out[work.worker] += work.end - work.begin;
     };
   }
-  double seconds(std::uint32_t worker, report::WorkerState state) const {
+  double seconds(std::uint32_t worker, monitoring::WorkerState state) const {
     return lanes.totals(worker)[static_cast<std::size_t>(state)];
   }
 
-  report::Lanes lanes;
+  monitoring::Lanes lanes;
   Time next{};
   std::size_t barriers = 0;
   std::map<std::uint32_t, double> left_out;  // Seconds of each worker.
@@ -142,4 +142,4 @@ TEST(PolicyLanes, HaveTheTimeThatWorkersReport) {
 }
 
 }  // namespace lanes_test
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

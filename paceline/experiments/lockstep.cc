@@ -16,7 +16,7 @@
 #include "paceline/sim/quadratic.h"
 #include "paceline/sync/limits.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 using sim::lockstep::Model;
@@ -29,7 +29,7 @@ constexpr std::size_t kDrainEvery = 1024;  // inputs
 
 sim::lockstep::Workload workload_of(const sim::Scenario& scenario, std::uint32_t batches,
                                     std::uint64_t floats) {
-  const core::ps::CoordinatorOptions& run = scenario.run;
+  const parameter_server::CoordinatorOptions& run = scenario.run;
   sim::lockstep::Workload workload{.cluster = scenario,
                                    .run = {.seed = run.seed, .timeouts = run.timeouts}};
   sim::Scenario& cluster = workload.cluster;
@@ -84,7 +84,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   }
   Model first_model(std::uint64_t) override { return first_; }
 
-  void gradient(const Model& model, const core::lockstep::Ranges& parts, bool, bool,
+  void gradient(const Model& model, const lockstep::Ranges& parts, bool, bool,
                 std::span<float> gradient) override {
     std::ranges::fill(gradient, 0.0F);
     const std::span<const float> parameters(model.values.data(), part_.size());
@@ -100,7 +100,7 @@ class SourceLearner final : public sim::lockstep::Learner {
       }
       loss_ += (loss_ == 0 ? 1 : 0.05) * (static_cast<double>(result->loss) - loss_);
       const float share =
-          static_cast<float>(part.count) / static_cast<float>(core::lockstep::count_of(parts));
+          static_cast<float>(part.count) / static_cast<float>(lockstep::count_of(parts));
       for (std::size_t i = 0; i < part_.size(); ++i) gradient[i] += share * part_[i];
     }
   }
@@ -125,7 +125,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   // Evaluates the first replica that has trained enough samples.
   std::string check(std::span<const float> model, const protocol::Position& position) override {
     if (options_.evaluation == nullptr) return {};
-    const std::uint64_t samples = core::lockstep::count_of(position.trained);
+    const std::uint64_t samples = lockstep::count_of(position.trained);
     const std::uint64_t budget = workload_.steps * workload_.units;
     const std::uint64_t every =
         run_.evaluation.every_samples > 0 ? run_.evaluation.every_samples : budget;
@@ -158,8 +158,8 @@ class SourceLearner final : public sim::lockstep::Learner {
     core::RunStats& stats = result.stats;
     drain(result.ended, stats);
     for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
-      stats.workers[w].waited =
-          from_seconds(lanes_.totals(w)[static_cast<std::size_t>(report::WorkerState::Waiting)]);
+      stats.workers[w].waited = from_seconds(
+          lanes_.totals(w)[static_cast<std::size_t>(monitoring::WorkerState::Waiting)]);
     }
     stats = in_samples(stats);
     stats.pushes.barriers = barriers_;
@@ -178,7 +178,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   }
 
   void drain(Time now, const core::RunStats& stats) {
-    report::Frame frame{.seconds = to_seconds(now - stats.started)};
+    monitoring::Frame frame{.seconds = to_seconds(now - stats.started)};
     lanes_.drain_into(frame, stats);
     barriers_ += frame.barriers.size();
   }
@@ -190,10 +190,10 @@ class SourceLearner final : public sim::lockstep::Learner {
     return stats;
   }
 
-  const core::ps::CoordinatorOptions& run_;
+  const parameter_server::CoordinatorOptions& run_;
   const sim::lockstep::Workload& workload_;
   const sim::SimOptions& options_;
-  core::ps::ModelTrainer trainer_;
+  parameter_server::ModelTrainer trainer_;
   optim::ShardOptimizer optimizer_;
   std::vector<float> part_;  // Gradient of one part.
   Model first_;
@@ -203,7 +203,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   std::optional<Time> reached_;
   Time elapsed_{};  // Time of the coordinator's last step, since the training began.
   bool is_complete_ = false;
-  report::Lanes lanes_;
+  monitoring::Lanes lanes_;
   std::size_t inputs_ = 0;
   std::uint64_t barriers_ = 0;
 };
@@ -275,8 +275,9 @@ Result<sim::SimResult> run_lockstep(const sim::Scenario& scenario, const Lockste
   sim::Quadratic quadratic(Model::kWeights);
   core::GradientSource& source = options.source != nullptr ? *options.source : quadratic;
   const std::uint64_t floats = source.parameter_count();
-  auto optimizer = optim::ShardOptimizer::make({&scenario.run.optimizer, 1}, floats,
-                                               core::ps::parts_in(source.tensors(), 0, floats));
+  auto optimizer =
+      optim::ShardOptimizer::make({&scenario.run.optimizer, 1}, floats,
+                                  parameter_server::parts_in(source.tensors(), 0, floats));
   if (!optimizer) return fail(optimizer.error());
   sim::lockstep::Workload workload = workload_of(scenario, batches, floats);
   workload.run.merges = lockstep.merges;
@@ -292,4 +293,4 @@ Result<sim::SimResult> run_lockstep(const sim::Scenario& scenario, const Lockste
   return learner.finish(std::move(result));
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -8,12 +8,12 @@
 #include "paceline/base/result.h"
 #include "paceline/sim/simulate.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // The candidate that runs the lockstep engine.
 inline constexpr std::string_view kLockstep = "lockstep";
 
-// The fields are those of core::lockstep::Options.
+// The fields are those of lockstep::Options.
 struct LockstepOptions {
   bool merges = false;
   std::optional<std::uint64_t> merge_steps = {};
@@ -34,4 +34,4 @@ Result<LockstepOptions> parse_lockstep(std::string_view text);
 Result<sim::SimResult> run_lockstep(const sim::Scenario& scenario, const LockstepOptions& lockstep,
                                     const sim::SimOptions& options);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

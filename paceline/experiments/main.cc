@@ -1,3 +1,3 @@
 #include "paceline/experiments/setup.h"
 
-int main(int argc, char** argv) { return paceline::lab::run_program(argc, argv, {}); }
+int main(int argc, char** argv) { return paceline::experiments::run_program(argc, argv, {}); }

@@ -1,7 +1,7 @@
 #include "paceline/base/check.h"
 #include "paceline/experiments/cluster_spec.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr const char* kFiles[] = {
@@ -89,4 +89,4 @@ std::span<const ClusterSpec> profiles() {
   return all;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

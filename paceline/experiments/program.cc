@@ -9,7 +9,7 @@
 #include "paceline/experiments/commands.h"
 #include "paceline/experiments/setup.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 using cli::Option;
@@ -89,4 +89,4 @@ int run_program(int argc, char** argv, Program program) {
         code_options(code), [&] { return cmd_code(code); }}});
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

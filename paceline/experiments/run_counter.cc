@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/terminal.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr auto kFirstLine = std::chrono::milliseconds(2000);
@@ -36,4 +36,4 @@ void RunCounter::add(double runs) {
   std::fprintf(stderr, is_terminal_ ? "\r%s\033[K" : "%s\n", text.c_str());
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -4,7 +4,7 @@
 #include <cstddef>
 #include <mutex>
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // Says on standard error how many runs are done, if they take more than some seconds.
 class RunCounter {
@@ -24,4 +24,4 @@ class RunCounter {
   bool has_told_ = false;
 };
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

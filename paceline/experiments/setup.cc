@@ -17,7 +17,7 @@
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 namespace fs = std::filesystem;
@@ -46,9 +46,9 @@ Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
   const auto config = store::read_run_spec(folder.config().string());
   if (!cluster || !config) return cluster;
   cluster->servers = config->cluster.servers;
-  const train::DataSource* data = train::find_data(config->data.name).value_or(nullptr);
+  const trainers::DataSource* data = trainers::find_data(config->data.name).value_or(nullptr);
   if (data != nullptr && config->model.program.empty()) {
-    const auto tensors = train::tensors(config->model.name, data->shape, data->classes);
+    const auto tensors = trainers::tensors(config->model.name, data->shape, data->classes);
     if (tensors) cluster->parameters = float_count(*tensors);
   }
   return cluster;
@@ -119,7 +119,7 @@ Error hand_over(const Program& program) {
   return {.code = Code::Refused,
           .what = cat("this model needs LibTorch, and ", path,
                       " cannot be started: ", std::strerror(errno)),
-          .fix = train::kWithoutLibTorch,
+          .fix = trainers::kWithoutLibTorch,
           .where = "model.name"};
 }
 
@@ -225,4 +225,4 @@ Result<Experiment> make_experiment(const SimArgs& args, const Program& program) 
   return experiment;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -10,7 +10,7 @@
 #include "paceline/store/run_spec.h"
 
 // This code turns the command line of `sim` into an experiment.
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // paceline-experiments has no LibTorch. For a model that needs it, it hands over to
 // paceline-experiments-torch.
@@ -29,4 +29,4 @@ Result<Experiment> make_experiment(const SimArgs& args, const Program& program);
 
 std::vector<std::string> cluster_names();
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -5,7 +5,7 @@
 
 #include "paceline/monitoring/report/observer/worker_watch.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr double kFramesOfRun = 512;  // Each bucket of the overview gets two.
@@ -33,7 +33,7 @@ void SimObserver::see(Time now, const core::Input& input, const core::Outputs& o
   next_ = now + std::max(from_seconds(pause), kMinPause);
 }
 
-report::Json SimObserver::finish(Time now, const core::RunStats& stats) {
+monitoring::Json SimObserver::finish(Time now, const core::RunStats& stats) {
   if (!ended_) ended_ = stats.training ? to_seconds(now - stats.started) : 0;
   add_frame(*ended_, stats);
   return history_.to_json();
@@ -46,7 +46,7 @@ double SimObserver::progress(double seconds, const core::RunStats& stats) const 
 }
 
 void SimObserver::add_frame(double seconds, const core::RunStats& stats) {
-  report::Frame frame{.seconds = seconds};
+  monitoring::Frame frame{.seconds = seconds};
   lanes_.drain_into(frame, stats);
   std::erase_if(frame.spans, [](const auto& span) { return span.worker >= kRecordedWorkers; });
   std::erase_if(frame.left_out, [](const auto& work) { return work.worker >= kRecordedWorkers; });
@@ -55,7 +55,7 @@ void SimObserver::add_frame(double seconds, const core::RunStats& stats) {
     frame.barriers.clear();
     frame.left_out.clear();
   }
-  for (const report::Span& span : frame.spans) spans_ += span.begin > seconds_ ? 1 : 0;
+  for (const monitoring::Span& span : frame.spans) spans_ += span.begin > seconds_ ? 1 : 0;
   seconds_ = seconds;
   frame.status = status(seconds, stats);
   failures_ = stats.failures.size();
@@ -73,24 +73,24 @@ void SimObserver::add_frame(double seconds, const core::RunStats& stats) {
 }
 
 // Speeds are means since the first step.
-report::Json SimObserver::status(double seconds, const core::RunStats& stats) const {
-  using report::Json;
+monitoring::Json SimObserver::status(double seconds, const core::RunStats& stats) const {
+  using monitoring::Json;
   const auto per_second = [&](std::uint64_t count) {
     return seconds > 0 ? Json(static_cast<double>(count) / seconds) : Json();
   };
-  report::Timeline::Totals time{};
+  monitoring::Timeline::Totals time{};
   std::uint64_t steps = 0;
   Json workers = Json::array();
   for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
     const core::WorkerStats& worker = stats.workers[w];
-    const report::Timeline::Totals totals = lanes_.totals(w);
+    const monitoring::Timeline::Totals totals = lanes_.totals(w);
     std::ranges::transform(time, totals, time.begin(), std::plus());
     steps += worker.steps;
     if (w >= kRecordedWorkers) continue;
     Json& each = workers.emplace_back();
     each["rank"] = w;
     each["present"] = worker.state != core::WorkerStats::State::Out;
-    each["seconds"] = report::worker_states_json(totals);
+    each["seconds"] = monitoring::worker_states_json(totals);
     if (!ended_) continue;  // The dashboard shows only the last status.
     each["steps"] = worker.steps;
     each["steps_per_second"] = per_second(worker.steps);
@@ -107,8 +107,8 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
           {"progress", progress(seconds, stats)},
           {"steps_per_second", per_second(steps)},
           {"samples_per_second", options_.is_trained ? per_second(stats.samples.applied) : Json()},
-          {"time", all > 0 ? report::worker_states_json(time, 1 / all) : Json()},
+          {"time", all > 0 ? monitoring::worker_states_json(time, 1 / all) : Json()},
           {"workers", std::move(workers)}};
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

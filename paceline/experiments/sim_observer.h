@@ -7,7 +7,7 @@
 #include "paceline/monitoring/report/history/history.h"
 #include "paceline/monitoring/report/observer/lanes.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 // Maximum number of workers with a lane in a report, which bounds its size.
 inline constexpr std::uint32_t kRecordedWorkers = 128;
@@ -31,17 +31,17 @@ class SimObserver {
   void see(Time now, const core::Input& input, const core::Outputs& outputs,
            const core::RunStats& stats);
   // Returns History::to_json(). The run has ended at `now`.
-  report::Json finish(Time now, const core::RunStats& stats);
+  monitoring::Json finish(Time now, const core::RunStats& stats);
 
  private:
   std::uint64_t step_at(std::uint64_t samples) const { return samples / options_.batch_size; }
   double progress(double seconds, const core::RunStats& stats) const;
   void add_frame(double seconds, const core::RunStats& stats);
-  report::Json status(double seconds, const core::RunStats& stats) const;
+  monitoring::Json status(double seconds, const core::RunStats& stats) const;
 
   Options options_;
-  report::Lanes lanes_;
-  report::History history_;
+  monitoring::Lanes lanes_;
+  monitoring::History history_;
   Time next_{};                  // Time of the next frame.
   std::size_t inputs_ = 0;       // Inputs since the last frame.
   std::optional<double> ended_;  // Duration of the training, in seconds.
@@ -52,4 +52,4 @@ class SimObserver {
   Version version_ = 0;          // Last version whose loss is in a frame.
 };
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -4,7 +4,7 @@
 #include "paceline/sync/registry.h"
 #include "tests/sim/testing.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace simulate_test {
 
 using namespace sim;
@@ -43,7 +43,7 @@ TEST_P(EveryPolicy, RecordedEventsGiveTheSameDecisions) {
   const auto policy = sync::make_policy(GetParam());
   ASSERT_FALSE(result.decisions.empty());
   for (const std::string& text : result.decisions) {
-    const core::ps::DecisionLine line = core::ps::parse_decision(text).value();
+    const parameter_server::DecisionLine line = parameter_server::parse_decision(text).value();
     ASSERT_EQ((*policy)->step(line.event), line.decision) << text;
   }
 }
@@ -234,4 +234,4 @@ TEST(Evaluation, ASlowEvaluatorIsAskedForNoMoreThanItCanHold) {
 }
 
 }  // namespace simulate_test
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -7,5 +7,5 @@
 int main(int argc, char** argv) {
   using namespace paceline;
   os::keep_freed_memory();
-  return lab::run_program(argc, argv, {.make_torch = train::make_torch});
+  return experiments::run_program(argc, argv, {.make_torch = trainers::make_torch});
 }

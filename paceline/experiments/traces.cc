@@ -9,7 +9,7 @@
 #include "paceline/experiments/cluster_spec.h"
 #include "paceline/parameter_server/decision_json.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 std::string name_of(const std::string& file) {
@@ -29,7 +29,7 @@ struct Recorded {
 
 class Recording {
  public:
-  Status add(const core::ps::DecisionLine& line);
+  Status add(const parameter_server::DecisionLine& line);
   Result<ClusterSpec> cluster(const std::string& where) &&;
 
  private:
@@ -43,7 +43,7 @@ class Recording {
   Time last_{};
 };
 
-Status Recording::add(const core::ps::DecisionLine& line) {
+Status Recording::add(const parameter_server::DecisionLine& line) {
   const sync::Event& event = line.event;
   if (event.now < last_)
     return fail(Code::Corruption, "time goes back here", "were two files put together?");
@@ -122,7 +122,7 @@ Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& w
   std::string text;
   for (std::uint64_t number = 1; std::getline(decisions, text); ++number) {
     if (trim(text).empty()) continue;
-    const auto line = core::ps::parse_decision(text);
+    const auto line = parameter_server::parse_decision(text);
     const Status added = line ? recording.add(*line) : fail(line.error());
     if (added) continue;
     Error error = added.error();
@@ -138,4 +138,4 @@ Result<ClusterSpec> cluster_of_run(std::istream& decisions, const std::string& w
   return std::move(recording).cluster(where);
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

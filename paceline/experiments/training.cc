@@ -16,7 +16,7 @@
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/eigen/native_source.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr const char* kExample = R"(
@@ -57,8 +57,8 @@ step_floor_ms = [1000, 1000, 1000, 3000]
 )";
 
 // Both halves have all classes, even if the samples are sorted by class.
-SharedData every_second_sample(const train::Dataset& all, std::size_t first) {
-  train::Dataset half{
+SharedData every_second_sample(const trainers::Dataset& all, std::size_t first) {
+  trainers::Dataset half{
       .shape = all.shape, .classes = all.classes, .mean = all.mean, .deviation = all.deviation};
   const auto pixels = static_cast<std::size_t>(all.shape.size());
   for (std::size_t i = first; i < all.size(); i += 2) {
@@ -66,14 +66,14 @@ SharedData every_second_sample(const train::Dataset& all, std::size_t first) {
     half.images.insert(half.images.end(), image.begin(), image.end());
     half.labels.push_back(all.labels[i]);
   }
-  return std::make_shared<const train::Dataset>(std::move(half));
+  return std::make_shared<const trainers::Dataset>(std::move(half));
 }
 
-Result<SharedData> load_shared(const train::DataSource& source, const std::string& path,
-                               train::Split split) {
-  auto data = train::load(source, path, split);
+Result<SharedData> load_shared(const trainers::DataSource& source, const std::string& path,
+                               trainers::Split split) {
+  auto data = trainers::load(source, path, split);
   if (!data) return fail(data.error());
-  return std::make_shared<const train::Dataset>(std::move(*data));
+  return std::make_shared<const trainers::Dataset>(std::move(*data));
 }
 
 // Returns whether --set changes `key`, which may also be a table such as "model".
@@ -125,14 +125,14 @@ Result<Training> training_of(const store::RunSpec& config, const launch::ConfigA
                 "name one of `paceline list datasets`, or use `paceline train`", "data.name");
   }
   if (auto ok = launch::check_data(config); !ok) return fail(ok.error());
-  const train::DataSource& data = **train::find_data(config.data.name);
-  const auto make = train::is_native(config.model.name, data.shape, data.classes)
-                        ? Result<MakeSources>(train::make_native)
+  const trainers::DataSource& data = **trainers::find_data(config.data.name);
+  const auto make = trainers::is_native(config.model.name, data.shape, data.classes)
+                        ? Result<MakeSources>(trainers::make_native)
                         : find_torch(config);
   if (!make) return fail(make.error());
-  const auto train_data = load_shared(data, config.data.path, train::Split::Train);
+  const auto train_data = load_shared(data, config.data.path, trainers::Split::Train);
   if (!train_data) return fail(train_data.error());
-  const auto test_data = load_shared(data, config.data.path, train::Split::Test);
+  const auto test_data = load_shared(data, config.data.path, trainers::Split::Test);
   if (!test_data) return fail(test_data.error());
   const auto evaluated_on = [&](const SharedData& samples) {
     return std::bind_front(*make, config.model.name, *train_data, samples);
@@ -163,4 +163,4 @@ Machine machine_of(std::uint32_t threads) {
   return {.run_all = std::bind_front(side_by_side, threads), .processor_seconds = thread_seconds};
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -12,10 +12,10 @@
 #include "paceline/trainers/catalog/data.h"
 
 // The commands and the Python package train in the simulator through these functions.
-namespace paceline::lab {
+namespace paceline::experiments {
 
-using SharedData = std::shared_ptr<const train::Dataset>;
-// The signature of train::make_native() and train::make_torch().
+using SharedData = std::shared_ptr<const trainers::Dataset>;
+// The signature of trainers::make_native() and trainers::make_torch().
 using MakeSources = std::function<Result<Sources>(std::string_view model, SharedData train,
                                                   SharedData test, std::uint64_t seed)>;
 // Finds LibTorch, for a model that has more than dense layers.
@@ -37,4 +37,4 @@ Result<store::RunSpec> example_config(const launch::ConfigArgs& args);
 // throws, all runs end and the exception is thrown again.
 Machine machine_of(std::uint32_t threads);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -5,7 +5,7 @@
 #include "paceline/base/text.h"
 #include "paceline/experiments/compare_json.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 namespace {
 
 constexpr double kTie = 1.01;
@@ -55,4 +55,4 @@ std::optional<Winner> winner_of(const Comparison& comparison) {
   return winner;
 }
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

@@ -6,7 +6,7 @@
 
 #include "paceline/experiments/compare.h"
 
-namespace paceline::lab {
+namespace paceline::experiments {
 
 struct Winner {
   std::vector<std::string> policies;  // The best policy, and all others within 1% of it.
@@ -18,4 +18,4 @@ struct Winner {
 // otherwise by throughput. There is no winner without two policies that have metrics.
 std::optional<Winner> winner_of(const Comparison& comparison);
 
-}  // namespace paceline::lab
+}  // namespace paceline::experiments

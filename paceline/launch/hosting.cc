@@ -104,7 +104,7 @@ Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& 
 // Tells the job's other processes of this host. The first host adds its keys once its port is open.
 Status enter_job(const Hosting& hosting, const std::string& run) {
   if (Status entered = hosting.job->enter(run); !entered || !hosting.admission) return entered;
-  const core::agent::ClusterMap& map = hosting.admission->map;
+  const cluster::ClusterMap& map = hosting.admission->map;
   const std::string& address = map.find(hosting.admission->self)->offer.address;
   return address.empty() ? hosting.job->publish({}) : hosting.job->publish({{address, map.token}});
 }
@@ -140,9 +140,9 @@ void say_changed_settings(const store::RunSpec& config) {
 }
 
 // Only the user's own files have a manifest.
-std::optional<train::Manifest> manifest_of(const store::RunSpec& config) {
+std::optional<trainers::Manifest> manifest_of(const store::RunSpec& config) {
   if (config.data.prepared.empty()) return std::nullopt;
-  return train::describe_data(config.data).value_or(train::DataInfo{}).manifest;
+  return trainers::describe_data(config.data).value_or(trainers::DataInfo{}).manifest;
 }
 
 void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
@@ -169,9 +169,9 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
 
 // ---- the run ----
 
-bool is_leader_in(const report::Json& status, HostId host) {
-  return std::ranges::any_of(report::list(status, "hosts"), [&](const report::Json& each) {
-    return report::field(each, "id") == host && report::field(each, "leader") == true;
+bool is_leader_in(const monitoring::Json& status, HostId host) {
+  return std::ranges::any_of(monitoring::list(status, "hosts"), [&](const monitoring::Json& each) {
+    return monitoring::field(each, "id") == host && monitoring::field(each, "leader") == true;
   });
 }
 
@@ -211,10 +211,10 @@ void invite(const Hosting& hosting, const std::vector<net::JoinToken>& keys) {
 }
 
 HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Session& session) {
-  using Machine = monitor::Monitor::Machine;
-  monitor::Monitor& monitor = session.monitor;
+  using Machine = monitoring::Monitor::Machine;
+  monitoring::Monitor& monitor = session.monitor;
   const bool is_first = !hosting.admission;
-  const HostId self = is_first ? core::agent::kFirstHost : hosting.admission->self;
+  const HostId self = is_first ? cluster::kFirstHost : hosting.admission->self;
   monitor.open_folder(folder, store::to_toml(hosting.config),
                       is_first ? Machine::First : Machine::Other);
   say_beginning(hosting, folder);
@@ -222,13 +222,13 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   const std::string address = is_first ? "" : hosting.admission->address;
   double unjudged_rate = is_first ? 0 : hosting.admission->link.bytes_per_second;
   bool led = is_first;
-  const auto on_frame = [&](const report::Frame& frame) {
+  const auto on_frame = [&](const monitoring::Frame& frame) {
     monitor.add(frame);
     const bool leads = is_leader_in(frame.status, self);
     if (!std::exchange(led, leads) && leads) store::take_latest(hosting.config.run.dir, folder);
     if (is_first || leads) monitor.add_to_tensorboard(frame);
     if (is_first || leads || !hosting.shares_output) show_status(frame.status);
-    const double parameters = report::number(frame.status, "parameter_count").value_or(0);
+    const double parameters = monitoring::number(frame.status, "parameter_count").value_or(0);
     if (unjudged_rate > 0 && parameters > 0)
       warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);
   };
@@ -255,7 +255,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .on_notice = notify_about,
        .on_detail = hosting.verbose ? notify : nullptr,
        .on_frame = on_frame,
-       .on_history = [&](const report::Json& history) { monitor.restore(history); },
+       .on_history = [&](const monitoring::Json& history) { monitor.restore(history); },
        .on_pause = [&](Duration time) { monitor.expect_silence(time); },
        .is_watched = [&] { return monitor.is_watched(); },
        .on_invitation = on_invitation});
@@ -277,40 +277,41 @@ std::shared_ptr<const core::Checkpoint> best_model_of(const store::RunSpec& conf
   return best.value_or(nullptr);
 }
 
-std::optional<report::DataFacts> data_facts(const store::RunSpec& config) {
+std::optional<monitoring::DataFacts> data_facts(const store::RunSpec& config) {
   const auto manifest = manifest_of(config);
   if (!manifest) return std::nullopt;
-  const train::Baseline baseline = train::baseline_of(*manifest);
-  return report::DataFacts{.labels = manifest->schema.labels,
-                           .class_counts = manifest->training_set().class_counts,
-                           .baseline_accuracy = baseline.accuracy,
-                           .baseline_loss = baseline.loss,
-                           .train_samples = manifest->training_set().rows};
+  const trainers::Baseline baseline = trainers::baseline_of(*manifest);
+  return monitoring::DataFacts{.labels = manifest->schema.labels,
+                               .class_counts = manifest->training_set().class_counts,
+                               .baseline_accuracy = baseline.accuracy,
+                               .baseline_loss = baseline.loss,
+                               .train_samples = manifest->training_set().rows};
 }
 
-report::Json summary_of(store::RunSpec config, const HostResult& result) {
+monitoring::Json summary_of(store::RunSpec config, const HostResult& result) {
   config.cluster.servers = result.servers;
-  return report::summary_json(config, result.stats,
-                              {.run = result.folder.name(),
-                               .exit_code = result.exit_code,
-                               .setup_seconds = result.setup_seconds,
-                               .error = result.error,
-                               .saved = result.saved,
-                               .logged_loss = report::number(result.status, "train_loss"),
-                               .best = best_model_of(config, result),
-                               .folder = result.folder.path,
-                               .data = data_facts(config),
-                               .remote_best = result.remote_best});
+  return monitoring::summary_json(config, result.stats,
+                                  {.run = result.folder.name(),
+                                   .exit_code = result.exit_code,
+                                   .setup_seconds = result.setup_seconds,
+                                   .error = result.error,
+                                   .saved = result.saved,
+                                   .logged_loss = monitoring::number(result.status, "train_loss"),
+                                   .best = best_model_of(config, result),
+                                   .folder = result.folder.path,
+                                   .data = data_facts(config),
+                                   .remote_best = result.remote_best});
 }
 
 // Writes the summary and the report into the folder that has the model.
 Status write_results(const Hosting& hosting, const HostResult& result,
-                     const report::Json& summary) {
-  report::ReportRun shown = report::read_run(result.folder);  // The Monitor has saved its history.
+                     const monitoring::Json& summary) {
+  monitoring::ReportRun shown =
+      monitoring::read_run(result.folder);  // The Monitor has saved its history.
   shown.summary = summary;
   shown.config_toml = store::to_toml(hosting.config);
-  const std::string html = page::report_html(report::page_data({&shown, 1}));
-  const std::string text = report::summary_text(summary);
+  const std::string html = monitoring::report_html(monitoring::page_data({&shown, 1}));
+  const std::string text = monitoring::summary_text(summary);
   const store::RunFolder folder = folder_of_the_model(result);
   // The run's own folder may still take a small file, which then names the model.
   if (folder.path != result.folder.path) (void)store::write_file(result.folder.summary(), text);
@@ -324,8 +325,8 @@ Status write_results(const Hosting& hosting, const HostResult& result,
 std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   if (result.exit_code == ExitCode::Ok || result.saved.is_complete) return {};
   // A later training may use results of the earlier ones, which no checkpoint has (ADR 21).
-  const report::Json start = parse_json_or_null(result.stats.start, kLocalJson);
-  if (report::whole_number(report::field(start, "phase"), "training") > 0)
+  const monitoring::Json start = parse_json_or_null(result.stats.start, kLocalJson);
+  if (monitoring::whole_number(monitoring::field(start, "phase"), "training") > 0)
     return "; a run cannot be resumed after the script's first training";
   // `--on` fetches the model next, and gives its own advice.
   if (!result.remote_model.empty())
@@ -366,13 +367,13 @@ std::string where_the_model_is(const Hosting& hosting, const HostResult& result,
 
 // Returns the name of the main worker's host, unless it is this host.
 std::optional<std::string> remote_main_host(const store::RunFolder& folder) {
-  const report::Json map = read_last_map(folder);
-  const std::uint64_t main = report::whole_number(map, "main_worker");
-  for (const report::Json& host : report::list(map, "hosts")) {
-    const std::uint64_t first = report::whole_number(host, "first_worker");
-    const bool has_main = main >= first && main - first < report::whole_number(host, "workers");
-    if (has_main && report::field(host, "id") != report::field(map, "self"))
-      return report::text(host, "name");
+  const monitoring::Json map = read_last_map(folder);
+  const std::uint64_t main = monitoring::whole_number(map, "main_worker");
+  for (const monitoring::Json& host : monitoring::list(map, "hosts")) {
+    const std::uint64_t first = monitoring::whole_number(host, "first_worker");
+    const bool has_main = main >= first && main - first < monitoring::whole_number(host, "workers");
+    if (has_main && monitoring::field(host, "id") != monitoring::field(map, "self"))
+      return monitoring::text(host, "name");
   }
   return std::nullopt;
 }
@@ -414,9 +415,9 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
     // A calm run prints ten lines at most. The dashboard and the plan take two of them, and a
     // framework's notes up to two. `--open`, `--on` and `-np 0` take up to three.
     const bool invites = hosting.invitation || !hosting.invitation_file.empty();
-    const std::size_t room = report::kClosingLines - (invites ? 1 : 0);
+    const std::size_t room = monitoring::kClosingLines - (invites ? 1 : 0);
     for (const std::string& line :
-         report::outcome_lines(config, result.stats, model, result.status, room))
+         monitoring::outcome_lines(config, result.stats, model, result.status, room))
       notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(hosting, result, "the model is in ")));
@@ -452,34 +453,34 @@ void check_divergence(HostResult& result) {
 }
 
 void say_result_of_model(const Hosting& hosting, const HostResult& result,
-                         const report::Json& summary, bool has_report) {
+                         const monitoring::Json& summary, bool has_report) {
   if (result.error) {
     report_error(*result.error, hosting.json);
   } else if (hosting.json) {
     print_json(summary);
   } else {
-    print(report::brief_text(summary,
-                             has_report ? folder_of_the_model(result).report().string() : ""));
+    print(monitoring::brief_text(summary,
+                                 has_report ? folder_of_the_model(result).report().string() : ""));
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
   if (result.error && !result.setup_seconds) return;
-  if (!report::field(summary, "best").is_object())
+  if (!monitoring::field(summary, "best").is_object())
     return notify(where_the_model_is(hosting, result, "the model is in "));
-  const std::filesystem::path best = result.folder.path / report::text(summary, "model_file");
+  const std::filesystem::path best = result.folder.path / monitoring::text(summary, "model_file");
   const bool is_all_here = result.saved.is_complete && result.exit_code == ExitCode::Ok;
   notify(cat(
       "the model is in ", best.lexically_normal().string(),
       is_all_here ? "" : cat("; ", where_the_model_is(hosting, result, "the last one is in "))));
 }
 
-void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {
+void finish(const Hosting& hosting, const HostResult& result, monitoring::Monitor& monitor) {
   if (!result.has_led) {
     say_trouble(result);
     if (result.is_cut_off) notify(where_the_model_is(hosting, result, "the model is in "));
     return;
   }
-  const report::Json summary = summary_of(hosting.config, result);
+  const monitoring::Json summary = summary_of(hosting.config, result);
   monitor.set_summary(summary);
   const Status written = write_results(hosting, result, summary);
   if (!written) notify(to_string(written.error()));
@@ -558,7 +559,7 @@ int run_planned(Hosting hosting, const Session& session) {
 
 int host_run(const std::function<Result<Hosting>(const Session&)>& plan, bool json) {
   return supervised_with_terminal([&](int supervisor) {
-    monitor::Monitor monitor;
+    monitoring::Monitor monitor;
     const Session session{supervisor, monitor, std::chrono::steady_clock::now()};
     auto hosting = plan(session);
     const int exit_code =
@@ -651,7 +652,7 @@ Status check_worker_program(const store::RunSpec& config) {
 Status check_eigen_model(const store::RunSpec& config) {
   if (config.model.is_dense()) return {};
   return fail(Code::Refused, cat(config.model.name, " needs LibTorch, which this build lacks"),
-              train::kWithoutLibTorch, "model.name");
+              trainers::kWithoutLibTorch, "model.name");
 }
 
 }  // namespace paceline::launch

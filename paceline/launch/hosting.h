@@ -20,7 +20,7 @@ namespace paceline::launch {
 // A Session lasts as long as one of these commands.
 struct Session {
   int supervisor = 0;  // See runtime::HostOptions.
-  monitor::Monitor& monitor;
+  monitoring::Monitor& monitor;
   std::chrono::steady_clock::time_point began;
 };
 
@@ -39,7 +39,7 @@ struct Hosting {
   std::string report = {};                      // File for a copy of the report.
   bool json = false;
   bool verbose = false;
-  bool is_scheduled = false;   // See core::agent::Options.
+  bool is_scheduled = false;   // See cluster::Options.
   bool shares_output = false;  // The scheduler merges it with that of another process.
   std::set<std::string> compared_machines = {};  // See Election.
 };

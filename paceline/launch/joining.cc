@@ -94,7 +94,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   const auto run = store::parse_run_spec(of_run, "the run's configuration");
   if (!run) return run;
   auto spec = run;
-  if (spec->cluster.servers > core::agent::kMaxServerHosts && !names_key(args, "cluster.servers")) {
+  if (spec->cluster.servers > cluster::kMaxServerHosts && !names_key(args, "cluster.servers")) {
     return fail(Code::InvalidArgument,
                 cat("the run may start ", spec->cluster.servers, " servers on this machine"),
                 cat("allow that with --set cluster.servers=", spec->cluster.servers));
@@ -124,7 +124,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
       return fail(Code::InvalidArgument, "this machine needs its own copy of the run's data",
                   cat("name it. The run has ", input_words(*run)), std::string(key));
     }
-    if (spec->data.partitions > 1 && !train::is_prepared(spec->data.path)) {
+    if (spec->data.partitions > 1 && !trainers::is_prepared(spec->data.path)) {
       return fail(Code::InvalidArgument, "the run trains on partitions, and this path has none",
                   "give --data a folder with the run's manifest.json and this machine's partitions",
                   spec->data.path);

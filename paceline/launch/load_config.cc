@@ -36,11 +36,11 @@ Status check_own_program(const store::RunSpec& config) {
 }
 
 // A run that may grow only needs a code that exists for some number of workers.
-Result<std::unique_ptr<core::ps::GradientCode>> plan_code(const store::RunSpec& config,
-                                                          Workers workers) {
+Result<std::unique_ptr<parameter_server::GradientCode>> plan_code(const store::RunSpec& config,
+                                                                  Workers workers) {
   constexpr std::uint32_t kMaxNewcomers = 64;
   const auto plan_with = [&](std::uint32_t more) {
-    return core::ps::coded::library().plan(
+    return parameter_server::coded::library().plan(
         {config.code.scheme, config.cluster.workers + more, config.run.seed});
   };
   auto plan = plan_with(0);
@@ -80,7 +80,7 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
 }
 
 // The coordinator would refuse such a resume too, but its folder would then be `latest`.
-Status check_resumed_data(const store::RunSpec& config, const train::DataInfo& data,
+Status check_resumed_data(const store::RunSpec& config, const trainers::DataInfo& data,
                           const std::vector<Tensor>& tensors) {
   if (config.run.resume.empty()) return {};
   const auto saved = store::read_newest_checkpoint(
@@ -99,15 +99,15 @@ Status check_resumed_data(const store::RunSpec& config, const train::DataInfo& d
 
 // Checks the model against the user's own data, which has been prepared.
 Status check_own_model(const store::RunSpec& config, Workers workers) {
-  const auto data = train::describe_data(config.data);
+  const auto data = trainers::describe_data(config.data);
   if (!data) return fail(data.error());
   const std::string& name = config.model.name;
-  const train::Schema& schema = data->manifest->schema;
-  if (!schema.image && train::find_model(name) && !config.model.is_dense()) {
+  const trainers::Schema& schema = data->manifest->schema;
+  if (!schema.image && trainers::find_model(name) && !config.model.is_dense()) {
     return fail(Code::InvalidArgument, cat(name, " is a model for images"),
                 "use mlp, softmax, or --hidden WIDTHS", "model.name");
   }
-  const auto tensors = train::tensors(name, data->shape, data->outputs);
+  const auto tensors = trainers::tensors(name, data->shape, data->outputs);
   if (!tensors) return fail_at(tensors.error(), "model.name");
   if (schema.is_regression() && config.train.target_accuracy) {
     return fail(Code::InvalidArgument, "a regression has no accuracy",
@@ -135,12 +135,12 @@ Status check_names(const store::RunSpec& config, Workers workers) {
     return fail(Code::InvalidArgument, "a built-in data set has no partitions",
                 "leave out data.partitions", "data.partitions");
   }
-  const auto data = train::find_data(config.data.name);
+  const auto data = trainers::find_data(config.data.name);
   if (!data) return fail_at(data.error(), "data.name");
-  const auto layers = train::layers_of(config.model.name, (*data)->shape, (*data)->classes);
+  const auto layers = trainers::layers_of(config.model.name, (*data)->shape, (*data)->classes);
   if (!layers) return fail_at(layers.error(), "model.name");
-  if (auto ok = check_shards(config, train::tensors(*layers), workers); !ok) return ok;
-  if (auto ok = check_initial_model(config, train::tensors(*layers)); !ok) return ok;
+  if (auto ok = check_shards(config, trainers::tensors(*layers), workers); !ok) return ok;
+  if (auto ok = check_initial_model(config, trainers::tensors(*layers)); !ok) return ok;
   if (!(*data)->has_files() && !config.data.path.empty()) {
     return fail(Code::InvalidArgument, cat((*data)->name, " is generated, and reads no files"),
                 "leave out data.path, or data.name", "data.path");
@@ -206,7 +206,7 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (config && !args.program.empty())
     config->model.arguments.assign(args.program.begin() + 1, args.program.end());
   if (!config || !config->model.program.empty() || !config->data.is_builtin()) return config;
-  const train::DataSource& data = **train::find_data(config->data.name);
+  const trainers::DataSource& data = **trainers::find_data(config->data.name);
   if (config->data.path.empty()) config->data.path = data.default_path;
   store::complete(*config, data.train_samples);
   return config;
@@ -214,7 +214,7 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
 
 // Returns the paths that a machine must name itself. The folder of a package needs no name.
 std::vector<store::DataPath> paths_to_name(const store::RunSpec& spec) {
-  const auto data = train::find_data(spec.data.name);
+  const auto data = trainers::find_data(spec.data.name);
   const bool is_usual =
       spec.model.program.empty() && data && (*data)->default_path == spec.data.path;
   return is_usual ? std::vector<store::DataPath>{} : store::data_paths(spec.data);
@@ -235,7 +235,7 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
 
 std::string_view unnamed_data_key(const store::RunSpec& spec, const ConfigArgs& args) {
   // A prepared data set has its targets and its validation samples.
-  if (args.data && !spec.data.is_builtin() && train::is_prepared(*args.data)) return {};
+  if (args.data && !spec.data.is_builtin() && trainers::is_prepared(*args.data)) return {};
   for (const store::DataPath& path : paths_to_name(spec)) {
     if (!names_key(args, path.key)) return path.key;
   }
@@ -244,9 +244,9 @@ std::string_view unnamed_data_key(const store::RunSpec& spec, const ConfigArgs& 
 
 Status check_data(const store::RunSpec& config) {
   if (!config.model.program.empty() || !config.data.is_builtin()) return {};
-  const train::DataSource& data = **train::find_data(config.data.name);
+  const trainers::DataSource& data = **trainers::find_data(config.data.name);
   const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
-  const Status ok = train::check_files(config.data.name, path);
+  const Status ok = trainers::check_files(config.data.name, path);
   return ok ? ok : fail_at(ok.error(), "data.path");
 }
 

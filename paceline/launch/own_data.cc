@@ -23,7 +23,7 @@ bool may_have_images(const std::string& folder) {
   const auto entries = store::list_folder(folder).value_or(std::vector<std::filesystem::path>{});
   std::error_code error;
   return std::ranges::any_of(entries, [&](const std::filesystem::path& entry) {
-    return is_directory(entry, error) || train::has_image_extension(entry.string());
+    return is_directory(entry, error) || trainers::has_image_extension(entry.string());
   });
 }
 
@@ -34,14 +34,15 @@ Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
   const auto model = read_initial_model(given);
   if (!model) return fail(model.error());
   if (!*model) return {};
-  const auto schema = train::parse_schema((*model)->inputs);
+  const auto schema = trainers::parse_schema((*model)->inputs);
   if (!schema) {
     return fail(Code::InvalidArgument, "that run has not trained on a table or on own images",
                 "name another run", "--init-from");
   }
-  const auto name = train::model_with((*model)->tensors, schema->input_shape(), schema->outputs());
+  const auto name =
+      trainers::model_with((*model)->tensors, schema->input_shape(), schema->outputs());
   if (!name) return fail_at(name.error(), (*model)->file);
-  given.data.schema = train::to_json(*schema).dump();
+  given.data.schema = trainers::to_json(*schema).dump();
   if (given.data.schema.size() > kMaxSchemaBytes) {
     return fail(Code::InvalidArgument, "that model has too many columns and categories",
                 "train a new model", "--init-from");
@@ -51,14 +52,14 @@ Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
 }
 
 // An option that has no effect would mislead the user. `schema` is that of a prepared data set.
-Status check_options_apply(const store::RunSpec::Data& data, const train::Schema* schema) {
+Status check_options_apply(const store::RunSpec::Data& data, const trainers::Schema* schema) {
   std::vector<std::string> unused = own_data_keys(data);
   const auto keep_only = [&](const std::vector<std::string>& keys) {
     std::erase_if(unused, [&](auto& key) { return std::ranges::count(keys, key) == 0; });
   };
   std::string reason;
   if (schema != nullptr) {
-    if (!data.schema.empty() && train::parse_schema(data.schema) != *schema) {
+    if (!data.schema.empty() && trainers::parse_schema(data.schema) != *schema) {
       return fail(Code::InvalidArgument, "this data was encoded for another model",
                   "name the original files, or add --init-from to `paceline partition` too",
                   data.path);
@@ -105,7 +106,7 @@ StepDefaults step_defaults(const store::RunSpec& spec, std::uint64_t rows, bool 
 }
 
 std::vector<store::Override> training_defaults(store::RunSpec spec, const store::KeySet& keys,
-                                               const train::Manifest& manifest) {
+                                               const trainers::Manifest& manifest) {
   constexpr std::uint64_t kEvaluations = 40;
   constexpr std::uint64_t kPatience = 12;
   const bool has_images = manifest.schema.image.has_value();
@@ -147,13 +148,13 @@ std::vector<store::Override> training_defaults(store::RunSpec spec, const store:
 // The columns that have the same note.
 struct NoteGroup {
   std::vector<std::string> columns;
-  const train::ColumnNote* note = nullptr;
+  const trainers::ColumnNote* note = nullptr;
 };
 
-std::vector<NoteGroup> group_notes(std::span<const train::ColumnNote> notes) {
+std::vector<NoteGroup> group_notes(std::span<const trainers::ColumnNote> notes) {
   std::vector<NoteGroup> groups;
   std::map<std::string, std::size_t> position_of;
-  for (const train::ColumnNote& note : notes) {
+  for (const trainers::ColumnNote& note : notes) {
     const auto [entry, is_new] = position_of.emplace(note.text, groups.size());
     if (is_new) groups.push_back({.note = &note});
     groups[entry->second].columns.push_back(note.column.empty() ? "(no name)" : note.column);
@@ -166,7 +167,7 @@ std::vector<NoteGroup> group_notes(std::span<const train::ColumnNote> notes) {
 // Names as many columns as fit into the width, and at least one.
 std::string column_list(std::span<const std::string> columns, std::size_t width) {
   constexpr std::size_t kMaxName = 200;
-  std::string list = columns[0].size() > kMaxName ? train::quoted_cell(columns[0]) : columns[0];
+  std::string list = columns[0].size() > kMaxName ? trainers::quoted_cell(columns[0]) : columns[0];
   std::size_t named = 1;
   for (; named < columns.size() && list.size() + 2 + columns[named].size() <= width; ++named)
     list += cat(", ", columns[named]);
@@ -193,8 +194,8 @@ std::vector<std::string> own_data_keys(const store::RunSpec::Data& data) {
 bool names_own_data(const store::RunSpec& given, const store::KeySet& keys) {
   if (keys.contains("data.name")) return !given.data.is_builtin();
   const std::string& path = given.data.path;
-  if (!own_data_keys(given.data).empty() || train::is_prepared(path)) return true;
-  if (path.empty() || train::check_files(given.data.name, path)) return false;
+  if (!own_data_keys(given.data).empty() || trainers::is_prepared(path)) return true;
+  if (path.empty() || trainers::check_files(given.data.name, path)) return false;
   std::error_code error;
   return std::filesystem::path(path).has_extension() ||
          std::filesystem::is_regular_file(path, error) || may_have_images(path);
@@ -204,14 +205,15 @@ Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys) {
   auto defaults = inherit_model(given);
   if (!defaults) return fail(defaults.error());
   if (!keys.contains("data.name")) {
-    given.data.name = train::kind_of_files(given.data.path, !given.model.is_dense());
+    given.data.name = trainers::kind_of_files(given.data.path, !given.model.is_dense());
     defaults->push_back({"data.name", given.data.name});
   }
   const auto prepared = prepare_with_progress(given);
   if (!prepared) return fail(prepared.error());
   // A resumed run has the options of its first start, which may have read the original files.
   if (given.run.resume.empty()) {
-    const auto* schema = train::is_prepared(given.data.path) ? &prepared->manifest.schema : nullptr;
+    const auto* schema =
+        trainers::is_prepared(given.data.path) ? &prepared->manifest.schema : nullptr;
     if (auto ok = check_options_apply(given.data, schema); !ok) return fail(ok.error());
   }
   std::ranges::copy(training_defaults(given, keys, prepared->manifest),
@@ -219,29 +221,30 @@ Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys) {
   return OwnData{prepared->folder.string(), std::move(*defaults)};
 }
 
-Result<train::Manifest> partition_own_data(store::RunSpec given,
-                                           const train::Partitioning& partitioning,
-                                           const std::string& folder) {
+Result<trainers::Manifest> partition_own_data(store::RunSpec given,
+                                              const trainers::Partitioning& partitioning,
+                                              const std::string& folder) {
   if (const auto inherited = inherit_model(given); !inherited) return fail(inherited.error());
   if (auto ok = check_options_apply(given.data, nullptr); !ok) return fail(ok.error());
   ProgressBar bar;
-  return train::partition(given, partitioning, folder, std::bind_front(&ProgressBar::show, &bar));
+  return trainers::partition(given, partitioning, folder,
+                             std::bind_front(&ProgressBar::show, &bar));
 }
 
-Result<train::PreparedData> prepare_with_progress(const store::RunSpec& spec) {
+Result<trainers::PreparedData> prepare_with_progress(const store::RunSpec& spec) {
   ProgressBar bar;
-  return train::prepare(spec, std::bind_front(&ProgressBar::show, &bar));
+  return trainers::prepare(spec, std::bind_front(&ProgressBar::show, &bar));
 }
 
 std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
-                                            const train::Manifest& manifest) {
+                                            const trainers::Manifest& manifest) {
   constexpr std::size_t kMaxGroups = 20;
   constexpr std::size_t kListWidth = 24;
   constexpr std::size_t kWarningWidth = 400;  // A warning names many columns or files.
   const std::string sample = manifest.schema.image ? "image" : "row";
-  std::string text = cat(train::counted(manifest.training_set().rows, "training " + sample), ", ",
-                         train::counted(manifest.validation.rows, "validation " + sample));
-  const bool is_random = data.validation_path.empty() && !train::is_prepared(data.path);
+  std::string text = cat(trainers::counted(manifest.training_set().rows, "training " + sample),
+                         ", ", trainers::counted(manifest.validation.rows, "validation " + sample));
+  const bool is_random = data.validation_path.empty() && !trainers::is_prepared(data.path);
   if (is_random && !manifest.schema.image && manifest.validation.rows > 0)
     text += " (chosen at random; for a time series, give later rows with --validation FILE)";
   const std::vector<NoteGroup> groups = group_notes(manifest.notes);
@@ -257,7 +260,7 @@ std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
     text += cat("\n  ", lists[i], "  ", groups[i].note->text);
   }
   if (groups.size() > kMaxGroups) text += "\n  manifest.json in the prepared data lists the rest";
-  if (train::is_prepared(data.path)) return {text};
+  if (trainers::is_prepared(data.path)) return {text};
   std::error_code error;
   const auto relative = std::filesystem::proximate(data.prepared, error).string();
   const std::string folder = error || relative.starts_with("..") ? data.prepared : relative;

@@ -27,17 +27,17 @@ struct OwnData {
 // Prepares the data of a new or resumed run.
 Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys);
 
-// Works like train::partition(), and shows its progress on standard error. It applies --init-from,
-// and refuses an option without an effect.
-Result<train::Manifest> partition_own_data(store::RunSpec given,
-                                           const train::Partitioning& partitioning,
-                                           const std::string& folder);
+// Works like trainers::partition(), and shows its progress on standard error. It applies
+// --init-from, and refuses an option without an effect.
+Result<trainers::Manifest> partition_own_data(store::RunSpec given,
+                                              const trainers::Partitioning& partitioning,
+                                              const std::string& folder);
 
-// Works like train::prepare(), and shows its progress on standard error.
-Result<train::PreparedData> prepare_with_progress(const store::RunSpec& spec);
+// Works like trainers::prepare(), and shows its progress on standard error.
+Result<trainers::PreparedData> prepare_with_progress(const store::RunSpec& spec);
 
 // Returns notices that say what became of each column, and where the prepared data is.
 std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
-                                            const train::Manifest& manifest);
+                                            const trainers::Manifest& manifest);
 
 }  // namespace paceline::launch

@@ -16,7 +16,7 @@ namespace {
 
 using core::name_partitions;
 
-std::vector<std::uint32_t> absent_partitions(const train::PreparedData& data) {
+std::vector<std::uint32_t> absent_partitions(const trainers::PreparedData& data) {
   std::vector<std::uint32_t> absent;
   for (std::uint32_t index = 0; index < data.manifest.partitions.size(); ++index) {
     if (!std::ranges::binary_search(data.held, index)) absent.push_back(index);
@@ -24,14 +24,14 @@ std::vector<std::uint32_t> absent_partitions(const train::PreparedData& data) {
   return absent;
 }
 
-bool lacks_validation(const train::PreparedData& data) {
+bool lacks_validation(const trainers::PreparedData& data) {
   return !data.has_validation && data.manifest.validation.rows > 0;
 }
 
 // A machine that trains alone reads all partitions anyway, and no other one could replace a file.
-Status verify_all(const train::PreparedData& data) {
-  for (const train::Part& part : data.manifest.partitions) {
-    if (auto ok = train::verify_part(data.folder, part); !ok) return ok;
+Status verify_all(const trainers::PreparedData& data) {
+  for (const trainers::Part& part : data.manifest.partitions) {
+    if (auto ok = trainers::verify_part(data.folder, part); !ok) return ok;
   }
   return {};
 }
@@ -39,11 +39,11 @@ Status verify_all(const train::PreparedData& data) {
 // A worker computes one gradient for each partition. Batch norm then learns to expect the classes
 // of one partition, and the model fails on mixed batches. docs/explanation/partitioned-data.md has
 // the measurement behind the limit.
-bool misleads_batch_norm(const store::RunSpec& spec, const train::Manifest& manifest) {
+bool misleads_batch_norm(const store::RunSpec& spec, const trainers::Manifest& manifest) {
   constexpr double kMaxSkew = 0.7;
-  if (!spec.splits_data() || train::class_skew(manifest) <= kMaxSkew) return false;
+  if (!spec.splits_data() || trainers::class_skew(manifest) <= kMaxSkew) return false;
   const auto tensors =
-      train::tensors(spec.model.name, manifest.schema.input_shape(), manifest.schema.outputs());
+      trainers::tensors(spec.model.name, manifest.schema.input_shape(), manifest.schema.outputs());
   const auto is_batch_norm = [](const Tensor& tensor) {
     return tensor.name.ends_with(".running_mean");
   };
@@ -54,7 +54,8 @@ bool misleads_batch_norm(const store::RunSpec& spec, const train::Manifest& mani
 
 void use_prepared_folder(store::RunSpec& spec, const std::string& folder) {
   spec.data.prepared = folder;
-  if (train::find_parts(folder).map(&train::PreparedData::has_validation).value_or(true)) return;
+  if (trainers::find_parts(folder).map(&trainers::PreparedData::has_validation).value_or(true))
+    return;
   spec.train.evaluate = false;
   spec.train.patience = 0;
   spec.train.target_accuracy.reset();
@@ -62,11 +63,11 @@ void use_prepared_folder(store::RunSpec& spec, const std::string& folder) {
 }
 
 Status check_holdings(const store::RunSpec& spec, Workers workers) {
-  const auto data = train::find_parts(spec.data.prepared);
+  const auto data = trainers::find_parts(spec.data.prepared);
   if (!data) return fail(data.error());
   if (const std::size_t count = data->manifest.partitions.size(); count != spec.data.partitions) {
     return fail(Code::InvalidArgument,
-                cat(spec.data.path, " has ", train::counted(count, "partition"),
+                cat(spec.data.path, " has ", trainers::counted(count, "partition"),
                     ", but the run has data.partitions = ", spec.data.partitions),
                 "all machines need the same manifest.json from `paceline partition`",
                 "data.partitions");
@@ -94,13 +95,15 @@ std::optional<std::uint32_t> stragglers_of_partitions(const store::RunSpec& spec
 
 bool lacks_partitions(const store::RunSpec::Data& data) {
   if (data.prepared.empty()) return false;
-  return !train::find_parts(data.prepared).map(&train::PreparedData::holds_all).value_or(true);
+  return !trainers::find_parts(data.prepared)
+              .map(&trainers::PreparedData::holds_all)
+              .value_or(true);
 }
 
 std::vector<std::string> holdings_report(const store::RunSpec& spec) {
   constexpr std::uint64_t kMinStepsInEpoch = 20;
   const store::RunSpec::Data& data = spec.data;
-  const auto parts = train::find_parts(data.prepared);
+  const auto parts = trainers::find_parts(data.prepared);
   std::vector<std::string> notices;
   if (!parts) return notices;
   if (const std::size_t count = parts->manifest.partitions.size(); count > 1) {

@@ -26,7 +26,8 @@ std::string float_text(float value) {
   return {text, std::to_chars(text, text + sizeof text, value).ptr};
 }
 
-const std::string& label_of(const train::Schema& schema, const train::Prediction& prediction) {
+const std::string& label_of(const trainers::Schema& schema,
+                            const trainers::Prediction& prediction) {
   return schema.labels[static_cast<std::size_t>(prediction.value)];
 }
 
@@ -35,14 +36,14 @@ class PredictionFormat {
  public:
   virtual ~PredictionFormat() = default;
   virtual std::string begin(bool has_files) const = 0;
-  virtual std::string entry(const train::Prediction& prediction, bool is_first) const = 0;
+  virtual std::string entry(const trainers::Prediction& prediction, bool is_first) const = 0;
   virtual std::string end(const Status& outcome) const = 0;
 };
 
 // The first column always has the prediction.
 class CsvPredictions final : public PredictionFormat {
  public:
-  CsvPredictions(const train::Schema& schema, const PredictRequest& request)
+  CsvPredictions(const trainers::Schema& schema, const PredictRequest& request)
       : schema_(schema), request_(request) {}
 
   std::string begin(bool has_files) const override {
@@ -55,7 +56,7 @@ class CsvPredictions final : public PredictionFormat {
     return line + '\n';
   }
 
-  std::string entry(const train::Prediction& prediction, bool) const override {
+  std::string entry(const trainers::Prediction& prediction, bool) const override {
     std::string line = schema_.is_regression() ? float_text(prediction.value)
                                                : cell(label_of(schema_, prediction));
     if (!prediction.file.empty()) line += cat(",", cell(prediction.file));
@@ -74,13 +75,13 @@ class CsvPredictions final : public PredictionFormat {
     return quoted + '"';
   }
 
-  const train::Schema& schema_;
+  const trainers::Schema& schema_;
   const PredictRequest& request_;
 };
 
 class JsonPredictions final : public PredictionFormat {
  public:
-  JsonPredictions(const train::Schema& schema, const PredictRequest& request)
+  JsonPredictions(const trainers::Schema& schema, const PredictRequest& request)
       : schema_(schema), request_(request) {}
 
   std::string begin(bool) const override {
@@ -90,9 +91,10 @@ class JsonPredictions final : public PredictionFormat {
                ", \"predictions\": [");
   }
 
-  std::string entry(const train::Prediction& prediction, bool is_first) const override {
-    report::Json json = schema_.is_regression() ? report::Json(prediction.value)
-                                                : report::Json(label_of(schema_, prediction));
+  std::string entry(const trainers::Prediction& prediction, bool is_first) const override {
+    monitoring::Json json = schema_.is_regression()
+                                ? monitoring::Json(prediction.value)
+                                : monitoring::Json(label_of(schema_, prediction));
     if (request_.probabilities || !prediction.file.empty()) {
       json = {{"prediction", json}, {"file", nullptr}, {"probabilities", nullptr}};
       if (!prediction.file.empty()) json["file"] = prediction.file;
@@ -104,15 +106,16 @@ class JsonPredictions final : public PredictionFormat {
   // The output stays one JSON value if an error interrupts the predictions.
   std::string end(const Status& outcome) const override {
     if (outcome) return "\n]}\n";
-    return cat("\n], \"error\": ", text_of(report::error_json(outcome.error())["error"]), "}\n");
+    return cat("\n], \"error\": ", text_of(monitoring::error_json(outcome.error())["error"]),
+               "}\n");
   }
 
  private:
-  static std::string text_of(const report::Json& json) {
-    return json.dump(-1, ' ', false, report::Json::error_handler_t::replace);
+  static std::string text_of(const monitoring::Json& json) {
+    return json.dump(-1, ' ', false, monitoring::Json::error_handler_t::replace);
   }
 
-  const train::Schema& schema_;
+  const trainers::Schema& schema_;
   const PredictRequest& request_;
 };
 
@@ -123,16 +126,16 @@ void name_model(const store::RunFolder& run, const core::Checkpoint& model) {
   say(cat("using ", file.filename().string(), " of the run ", run.name(),
           spec ? cat(", which was trained on ", spec->data.path) : ""));
   const store::RunFolder host{file.parent_path().parent_path()};
-  const report::Json summary = report::read_summary(host).value_or(report::Json());
+  const monitoring::Json summary = monitoring::read_summary(host).value_or(monitoring::Json());
   const bool is_complete =
-      model.evaluation ? report::field(summary, "exit_code") == 0 : file.stem() == "final";
-  if (!is_complete || !report::field(summary, "error").is_null())
+      model.evaluation ? monitoring::field(summary, "exit_code") == 0 : file.stem() == "final";
+  if (!is_complete || !monitoring::field(summary, "error").is_null())
     say("the run has not finished successfully");
 }
 
 struct TrainedModel {
-  train::Schema schema;
-  train::Predictor predictor;
+  trainers::Schema schema;
+  trainers::Predictor predictor;
 };
 
 Result<TrainedModel> load_model(const PredictRequest& request, const MakePredictor& make) {
@@ -140,7 +143,7 @@ Result<TrainedModel> load_model(const PredictRequest& request, const MakePredict
   const auto model =
       store::read_trained_model(request.run, [&](const Error& error) { damages.push_back(error); });
   if (!model) return fail(damages.empty() ? model.error() : damages.front());
-  const auto schema = train::parse_schema((*model)->inputs);
+  const auto schema = trainers::parse_schema((*model)->inputs);
   if (!schema) {
     return fail(Code::Corruption, "this model was not trained on a table or on own images",
                 "load its .safetensors file in your own program", (*model)->file);
@@ -149,11 +152,11 @@ Result<TrainedModel> load_model(const PredictRequest& request, const MakePredict
     return fail(Code::InvalidArgument, "a regression has no probabilities",
                 "leave it out, or train with --task classification", "--probabilities");
   }
-  const train::Shape shape = schema->input_shape();
-  const auto name = train::model_with((*model)->tensors, shape, schema->outputs());
+  const trainers::Shape shape = schema->input_shape();
+  const auto name = trainers::model_with((*model)->tensors, shape, schema->outputs());
   if (!name) return fail_at(name.error(), (*model)->file);
   const auto predictor =
-      make(*train::layers_of(*name, shape, schema->outputs()), core::parameters_of(**model));
+      make(*trainers::layers_of(*name, shape, schema->outputs()), core::parameters_of(**model));
   if (!predictor) return fail(predictor.error());
   for (const Error& damage : damages) say(to_string(damage));
   name_model(request.run, **model);
@@ -175,13 +178,13 @@ int print_predictions(const PredictRequest& request, const MakePredictor& make) 
   const PredictionFormat& format = request.json ? static_cast<const PredictionFormat&>(json) : csv;
 
   bool has_begun = false;
-  const auto take = [&](const train::Prediction& prediction) {
+  const auto take = [&](const trainers::Prediction& prediction) {
     const bool is_first = !std::exchange(has_begun, true);
     if (is_first) print(format.begin(!prediction.file.empty()));
     print(format.entry(prediction, is_first));
     return check_output();
   };
-  Status done = train::predict(model->schema, model->predictor, request.path, take, say);
+  Status done = trainers::predict(model->schema, model->predictor, request.path, take, say);
   if (!done && !has_begun) return report_error(done.error(), request.json);
   if (!has_begun) print(format.begin(false));
   print(format.end(done));

@@ -18,8 +18,8 @@ struct PredictRequest {
   bool json = false;
 };
 
-using MakePredictor = std::function<Result<train::Predictor>(std::span<const train::Layer> layers,
-                                                             std::span<const float> parameters)>;
+using MakePredictor = std::function<Result<trainers::Predictor>(
+    std::span<const trainers::Layer> layers, std::span<const float> parameters)>;
 
 // Prints each prediction of the run's trained model as soon as it is known. It prints nothing
 // before it calls `make`. Returns the exit code.

@@ -61,14 +61,15 @@ while time.monotonic() < deadline:
 
 }  // namespace
 
-std::vector<report::Json> gather_through_torchrun(const JobScheduler& scheduler,
-                                                  const report::Json& own) {
-  const auto request = report::Json::array({scheduler.job, scheduler.rank, scheduler.size, own});
+std::vector<monitoring::Json> gather_through_torchrun(const JobScheduler& scheduler,
+                                                      const monitoring::Json& own) {
+  const auto request =
+      monitoring::Json::array({scheduler.job, scheduler.rank, scheduler.size, own});
   const auto answer =
-      run_python(find_python().value_or("python3"), kGather, report::json_line(request));
-  const report::Json values = parse_json_or_null(answer.value_or(""), kLocalJson);
+      run_python(find_python().value_or("python3"), kGather, monitoring::json_line(request));
+  const monitoring::Json values = parse_json_or_null(answer.value_or(""), kLocalJson);
   if (!values.is_array()) return {};
-  return values.get<std::vector<report::Json>>();
+  return values.get<std::vector<monitoring::Json>>();
 }
 
 Rendezvous::Rendezvous(JobScheduler scheduler, const std::string& folder, std::string python)

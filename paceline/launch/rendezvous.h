@@ -46,7 +46,7 @@ class Rendezvous {
 
 // Returns the value of each process by rank, or none unless all have called within two minutes.
 // Whoever reaches torchrun's store can read and forge the values.
-std::vector<report::Json> gather_through_torchrun(const JobScheduler& scheduler,
-                                                  const report::Json& own);
+std::vector<monitoring::Json> gather_through_torchrun(const JobScheduler& scheduler,
+                                                      const monitoring::Json& own);
 
 }  // namespace paceline::launch

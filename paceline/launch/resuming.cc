@@ -52,7 +52,7 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
   if (scheduler.name != "torchrun" || scheduler.has_one_machine()) return election;
   const auto saved = resumed_spec_of_any_host(args);
   if (is_first_machine_fixed(args, saved.value_or(store::RunSpec{}))) return election;
-  report::Json own = report::Json::object();
+  monitoring::Json own = monitoring::Json::object();
   if (saved) {
     const store::RunFolder folder{saved->run.resume};
     election.resume = saved->run.resume;
@@ -64,12 +64,12 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
   std::vector<std::pair<std::string, std::uint64_t>> offers;  // A run's name begins with its time.
   std::string
       id;  // The lowest rank with a run chooses the training. Others may have tried another.
-  for (const report::Json& offer : gather_through_torchrun(scheduler, own)) {
+  for (const monitoring::Json& offer : gather_through_torchrun(scheduler, own)) {
     offers.emplace_back();
-    if (id.empty()) id = report::text(offer, "id");
-    if (report::text(offer, "id") != id) continue;
-    offers.back() = {report::text(offer, "run"), report::whole_number(offer, "progress")};
-    election.machines.insert(report::text(offer, "machine"));
+    if (id.empty()) id = monitoring::text(offer, "id");
+    if (monitoring::text(offer, "id") != id) continue;
+    offers.back() = {monitoring::text(offer, "run"), monitoring::whole_number(offer, "progress")};
+    election.machines.insert(monitoring::text(offer, "machine"));
   }
   const auto first = static_cast<std::uint32_t>(std::ranges::max_element(offers) - offers.begin());
   if (scheduler.rank == 0) {
@@ -82,7 +82,7 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
   return election;
 }
 
-report::Json read_last_map(const store::RunFolder& folder) {
+monitoring::Json read_last_map(const store::RunFolder& folder) {
   return parse_json_or_null(store::read_file(folder.path / "map.json").value_or(""), kLocalJson);
 }
 
@@ -91,12 +91,12 @@ void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::
   std::set<HostId> here;
   std::optional<HostId> last_leader;
   for (const store::RunFolder& folder : store::folders_of_run(run).value_or(Folders{})) {
-    const report::Json map = read_last_map(folder);
-    here.insert(report::whole_number<HostId>(map, "self"));
-    if (report::field(map, "has_ended") == true)
-      last_leader = report::whole_number<HostId>(map, "leader");
-    for (const report::Json& host : report::list(map, "hosts"))
-      hosts[report::whole_number<HostId>(host, "id")] = report::text(host, "name");
+    const monitoring::Json map = read_last_map(folder);
+    here.insert(monitoring::whole_number<HostId>(map, "self"));
+    if (monitoring::field(map, "has_ended") == true)
+      last_leader = monitoring::whole_number<HostId>(map, "leader");
+    for (const monitoring::Json& host : monitoring::list(map, "hosts"))
+      hosts[monitoring::whole_number<HostId>(host, "id")] = monitoring::text(host, "name");
   }
   std::set<std::string> names;
   for (const auto& [id, name] : hosts) {

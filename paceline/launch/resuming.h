@@ -23,7 +23,7 @@ struct Election {
 Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler);
 
 // Returns the folder's map.json, or null.
-report::Json read_last_map(const store::RunFolder& folder);
+monitoring::Json read_last_map(const store::RunFolder& folder);
 // Names the machines that may have trained on after `run`'s last checkpoint, except for `compared`.
 void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared);
 

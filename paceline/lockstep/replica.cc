@@ -9,7 +9,7 @@
 #include "paceline/core/agreement.h"
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr std::string_view kReplicaPolicy = "split_batches";
@@ -60,8 +60,8 @@ std::uint64_t model_bytes_of(const protocol::Enroll& script) {
   return float_count(script.tensors) * sizeof(float);
 }
 
-Sender send_replica(NodeId to, std::uint64_t number, std::optional<std::uint64_t> load_round,
-                    const Replica& replica, std::uint64_t window_bytes, Outbox& out) {
+core::Sender send_replica(NodeId to, std::uint64_t number, std::optional<std::uint64_t> load_round,
+                          const Replica& replica, std::uint64_t window_bytes, core::Outbox& out) {
   out.send(to,
            protocol::ReplicaOffer{number, replica.position, size_of(replica.state), load_round,
                                   replica.essential_bytes, replica.base, replica.model != nullptr});
@@ -72,7 +72,7 @@ std::optional<IncomingReplica> IncomingReplica::accept(NodeId from,
                                                        const protocol::ReplicaOffer& offer,
                                                        std::uint64_t model_bytes,
                                                        BufferPool& pool) {
-  if (offer.state_bytes > max_state_bytes(model_bytes / sizeof(float))) return std::nullopt;
+  if (offer.state_bytes > core::max_state_bytes(model_bytes / sizeof(float))) return std::nullopt;
   if (!offer.has_model && from == kCoordinator && (!offer.load_round || offer.base == 0))
     return std::nullopt;
   return IncomingReplica(
@@ -96,8 +96,8 @@ nlohmann::json start_of(const protocol::Enroll& script) {
 }
 
 // The files of a checkpoint count whole steps. `start` has the rest of the position.
-Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
-                         std::uint64_t seed) {
+core::Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
+                               std::uint64_t seed) {
   const protocol::Position& position = replica.position;
   nlohmann::json backlog = nlohmann::json::array();
   for (const protocol::Range& range : gaps(position.trained, position.step * script.units)) {
@@ -121,12 +121,15 @@ Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
           .samples = position.step,
           .settled = std::move(steps),
           .policy = std::string(kReplicaPolicy),
-          .facts = facts_of(script.profile, script.untrained)};
+          .facts = core::facts_of(script.profile, script.untrained)};
 }
 
-bool holds_replica(const Checkpoint& checkpoint) { return checkpoint.policy == kReplicaPolicy; }
+bool holds_replica(const core::Checkpoint& checkpoint) {
+  return checkpoint.policy == kReplicaPolicy;
+}
 
-Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script) {
+Result<Replica> from_checkpoint(const core::Checkpoint& checkpoint,
+                                const protocol::Enroll& script) {
   if (!holds_replica(checkpoint)) {
     return fail(Code::InvalidArgument, "the checkpoint comes from the parameter server",
                 "add --sync POLICY");
@@ -176,4 +179,4 @@ Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::En
   return replica;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -12,7 +12,7 @@
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/transfer.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // These functions treat sorted ranges that do not overlap as a set of positions.
 using Ranges = std::vector<protocol::Range>;
@@ -52,8 +52,8 @@ struct Replica {
 std::uint64_t model_bytes_of(const protocol::Enroll& script);
 
 // Offers the replica, and begins its transfer. `load_round` is as in protocol::ReplicaOffer.
-Sender send_replica(NodeId to, std::uint64_t number, std::optional<std::uint64_t> load_round,
-                    const Replica& replica, std::uint64_t window_bytes, Outbox& out);
+core::Sender send_replica(NodeId to, std::uint64_t number, std::optional<std::uint64_t> load_round,
+                          const Replica& replica, std::uint64_t window_bytes, core::Outbox& out);
 
 // Collects the replica of an offer.
 class IncomingReplica {
@@ -62,7 +62,7 @@ class IncomingReplica {
   static std::optional<IncomingReplica> accept(NodeId from, const protocol::ReplicaOffer& offer,
                                                std::uint64_t model_bytes, BufferPool& pool);
 
-  bool take(const protocol::Chunk& chunk, const Payload& payload, Outbox& out) {
+  bool take(const protocol::Chunk& chunk, const Payload& payload, core::Outbox& out) {
     return receiver_.take(chunk, payload, out);
   }
   bool is_done() const { return receiver_.is_done(); }
@@ -71,22 +71,22 @@ class IncomingReplica {
   Replica replica() const;  // The transfer must be done.
 
  private:
-  IncomingReplica(protocol::ReplicaOffer offer, Receiver receiver)
+  IncomingReplica(protocol::ReplicaOffer offer, core::Receiver receiver)
       : offer_(std::move(offer)), receiver_(std::move(receiver)) {}
 
   protocol::ReplicaOffer offer_;
-  Receiver receiver_;
+  core::Receiver receiver_;
 };
 
 // `script` describes the script that the replica belongs to.
-Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
-                         std::uint64_t seed);
+core::Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& script,
+                               std::uint64_t seed);
 // Returns false if a run with servers has written it.
-bool holds_replica(const Checkpoint& checkpoint);
+bool holds_replica(const core::Checkpoint& checkpoint);
 // The error says why the script cannot go on from the checkpoint.
-Result<Replica> from_checkpoint(const Checkpoint& checkpoint, const protocol::Enroll& script);
+Result<Replica> from_checkpoint(const core::Checkpoint& checkpoint, const protocol::Enroll& script);
 
 // Returns what RunStats::start and a checkpoint tell later scripts about `script`.
 nlohmann::json start_of(const protocol::Enroll& script);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

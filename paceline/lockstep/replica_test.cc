@@ -6,7 +6,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 TEST(Ranges, AgreeWithABitset) {
@@ -34,7 +34,7 @@ TEST(Replica, ACheckpointKeepsTheBacklogAndRefusesAnotherBatch) {
   floats(model)[0] = floats(model)[1] = 7;
   const Replica saved{{.step = 6, .epoch = 1, .trained = {{0, 35}, {38, 10}}, .is_exact = false},
                       model};
-  const Checkpoint checkpoint = to_checkpoint(saved, script, 1);
+  const core::Checkpoint checkpoint = to_checkpoint(saved, script, 1);
   const Replica loaded = from_checkpoint(checkpoint, script).value();
   EXPECT_EQ(loaded.position.trained, saved.position.trained);
   EXPECT_EQ(loaded.position.epoch, 1U);
@@ -49,4 +49,4 @@ TEST(Replica, ACheckpointKeepsTheBacklogAndRefusesAnotherBatch) {
 }
 
 }  // namespace
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

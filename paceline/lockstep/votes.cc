@@ -4,7 +4,7 @@
 #include <set>
 #include <tuple>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 protocol::Tally tally(std::span<const Ballot> ballots) {
   protocol::Vote result;
@@ -29,4 +29,4 @@ protocol::Tally tally(std::span<const Ballot> ballots) {
   return {result, skips.size() > 1};
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

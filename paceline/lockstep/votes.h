@@ -4,7 +4,7 @@
 
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The vote of a worker whose vector counts in an exchange.
 struct Ballot {
@@ -17,4 +17,4 @@ struct Ballot {
 // value.
 protocol::Tally tally(std::span<const Ballot> ballots);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace votes_test {
 
 using enum protocol::Certainty;
@@ -47,4 +47,4 @@ TEST(Votes, TheScheduleValueWithTheHighestPriorityWins) {
 }
 
 }  // namespace votes_test
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 #include "paceline/base/json.h"
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 std::string data_set_text(const protocol::DataPartitions& set) {
   const nlohmann::json text = {{"partitions", set.names}, {"samples", set.sizes}};
@@ -28,4 +28,4 @@ protocol::DataPartitions parse_data_set(std::string_view text) {
   return set;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

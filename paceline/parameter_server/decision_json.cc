@@ -10,7 +10,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 using nlohmann::ordered_json;
@@ -153,4 +153,4 @@ Result<DecisionLine> parse_decision(std::string_view text) {
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 #include "paceline/base/result.h"
 #include "paceline/sync/policy.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A line of decisions.jsonl holds an event and the policy's decision.
 struct DecisionLine {
@@ -23,4 +23,4 @@ struct DecisionLine {
 std::string to_json(const sync::Event& event, const sync::Decision& decision, Version version);
 Result<DecisionLine> parse_decision(std::string_view json);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "tests/fixtures/parameter_server/decision_line.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace decision_json_test {
 
 PushId push(std::uint32_t worker, Step step) { return {WorkerId{worker}, 7, step}; }
@@ -152,4 +152,4 @@ TEST(DecisionJson, WhatIsNoLineIsAnError) {
 }
 
 }  // namespace decision_json_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 std::uint64_t end_of(const protocol::SampleStream& stream) {
   std::uint64_t end = stream.first;
@@ -42,4 +42,4 @@ void append(protocol::SampleStream& stream, const protocol::SampleStream& more) 
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 // These functions work on a known part of a worker's stream of samples (protocol::SampleStream). An
 // index counts the samples of one incarnation. A position names a sample of the run.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Returns the index after the last known sample.
 std::uint64_t end_of(const protocol::SampleStream& stream);
@@ -23,4 +23,4 @@ void drop_before(protocol::SampleStream& stream, std::uint64_t index);
 // known ones are forgotten.
 void append(protocol::SampleStream& stream, const protocol::SampleStream& more);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

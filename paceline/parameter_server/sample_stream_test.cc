@@ -5,7 +5,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace sample_stream_test {
 
 // The simple second implementation is a list of positions.
@@ -45,4 +45,4 @@ TEST(SampleStream, AgreesWithAListOfPositions) {
 }
 
 }  // namespace sample_stream_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -4,7 +4,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // The first axes of a tensor become rows, and the others columns. This takes the split with the
@@ -112,4 +112,4 @@ std::vector<TensorShape> tensors_in(std::span<const Tensor> tensors, std::uint64
   return range;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 #include "paceline/base/tensor.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Cuts a flat vector over the servers as evenly as possible, and returns servers + 1 cuts. Shard s
 // reaches from cuts[s] to cuts[s + 1]. `count` must be at least `servers`.
@@ -36,4 +36,4 @@ std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t b
 std::vector<TensorShape> tensors_in(std::span<const Tensor> tensors, std::uint64_t begin,
                                     std::uint64_t end);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

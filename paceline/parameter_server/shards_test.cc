@@ -4,7 +4,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace shards_test {
 
 using ::testing::ElementsAre;
@@ -73,4 +73,4 @@ TEST(Shards, KnowTheirPartsWhereverTheyAreCut) {
 }
 
 }  // namespace shards_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

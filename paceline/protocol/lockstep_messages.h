@@ -561,7 +561,7 @@ struct ReplicaOffer {
   std::uint64_t state_bytes = 0;
   // The round in which the receiver loads the replica. Without one, the receiver only stores it.
   std::optional<std::uint64_t> load_round = {};
-  std::uint64_t essential_bytes = 0;  // As in core::lockstep::Replica, like the next field.
+  std::uint64_t essential_bytes = 0;  // As in lockstep::Replica, like the next field.
   std::uint64_t base = 0;
   bool has_model = true;  // Otherwise the worker has it already, as its base.
   bool operator==(const ReplicaOffer&) const = default;

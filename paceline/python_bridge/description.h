@@ -22,13 +22,14 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Placement, cluster, machine, backend, device)
 }  // namespace paceline::protocol
 
 // A script describes itself in a JSON document when it joins a run. The document has the worker's
-// settings, the model's tensors and the fields of protocol::Enroll or core::ps::TrainerInfo:
+// settings, the model's tensors and the fields of protocol::Enroll or
+// parameter_server::TrainerInfo:
 //
 //   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}], ...}
 //
 // The readers below throw if a key is missing or has another type.
-namespace paceline::script {
+namespace paceline::python_bridge {
 
 inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
   std::vector<Tensor> tensors;
@@ -86,4 +87,4 @@ std::invoke_result_t<Read&, const nlohmann::json&> with_description(const std::s
   }
 }
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

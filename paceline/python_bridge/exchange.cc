@@ -9,14 +9,14 @@
 #include "paceline/base/wait.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 namespace {
 
 constexpr auto kMaxWait = std::chrono::milliseconds(100);
 constexpr std::size_t kMaxUpcoming = 1U << 16U;
 
 // Visits each shard's piece of a range of the flat vector.
-void each_piece(core::ps::Shards shards, std::uint64_t offset, std::uint64_t count,
+void each_piece(parameter_server::Shards shards, std::uint64_t offset, std::uint64_t count,
                 const auto& visit) {
   for (const std::span<float> shard : shards) {
     const std::size_t begin = std::min(offset, shard.size());
@@ -41,7 +41,7 @@ Status check_rows(const core::Table& table, std::span<const std::int64_t> rows,
 
 }  // namespace
 
-Exchange::Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start)
+Exchange::Exchange(parameter_server::TrainerInfo info, parameter_server::OptimizerStart start)
     : info_(std::move(info)), optimizer_start_(std::move(start)) {}
 
 // ---- the script's thread ----
@@ -236,7 +236,7 @@ void Exchange::heard(const protocol::Message& message) {
   }
 }
 
-void Exchange::take(core::ps::ForScript news) {
+void Exchange::take(parameter_server::ForScript news) {
   if (!news.is_state_wanted && !news.first_state && !news.optimizer) return;
   const MutexLock lock(mutex_);
   if (news.is_state_wanted) news_.is_state_wanted = true;
@@ -264,7 +264,7 @@ void Exchange::ask(Task task) {
   while ((!over_ && task_ != Task::None) || is_copying_) wait_on(changed_, mutex_);
 }
 
-void Exchange::write_model(core::ps::ConstShards parameters) {
+void Exchange::write_model(parameter_server::ConstShards parameters) {
   views_.clear();
   for (const std::span<const float> shard : parameters) {
     views_.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.
@@ -273,15 +273,15 @@ void Exchange::write_model(core::ps::ConstShards parameters) {
 }
 
 // A step that the script skips has a gradient of zeros.
-Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRequest& batch,
-                                                         core::ps::ConstShards parameters,
-                                                         core::ps::Shards gradient) {
+Result<parameter_server::BatchResult> Exchange::compute_gradient(
+    const parameter_server::BatchRequest& batch, parameter_server::ConstShards parameters,
+    parameter_server::Shards gradient) {
   const MutexLock lock(mutex_);
   partitions_.assign(batch.partitions.begin(), batch.partitions.end());
   tables_ = batch.tables;
   table_gradients_ = batch.table_gradients;
   if (!exact_.empty()) {  // The script may save its model before it begins this batch.
-    write_model(core::ps::views_of(exact_));
+    write_model(parameter_server::views_of(exact_));
     positions_ = {batch.begin, batch.count};
     ask(Task::Hold);
   }
@@ -301,4 +301,4 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
               "a smaller learning rate may help");
 }
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

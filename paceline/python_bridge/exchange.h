@@ -14,7 +14,7 @@
 #include "paceline/parameter_server/worker/script_state_client.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 
 // The Exchange is the Trainer of a script under a policy. The script's thread owns the model and
 // trains it. The worker's compute thread knows which batches to train, and brings the
@@ -26,11 +26,12 @@ namespace paceline::script {
 //   (1) the model is read and written only while the script's thread is inside a call here;
 //   (2) neither thread waits for the other after that one has ended;
 //   (3) the worker's memory stays valid while the script copies.
-class Exchange final : public core::ps::Trainer {
+class Exchange final : public parameter_server::Trainer {
  public:
   // info.dataset_size counts the positions of an epoch. `start` is the state of the script's
   // optimizer.
-  explicit Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start = {});
+  explicit Exchange(parameter_server::TrainerInfo info,
+                    parameter_server::OptimizerStart start = {});
 
   // ---- for the script's thread ----
 
@@ -96,18 +97,18 @@ class Exchange final : public core::ps::Trainer {
 
   void leased(const protocol::Lease& samples) PACELINE_EXCLUDES(mutex_);
   void heard(const protocol::Message& message) PACELINE_EXCLUDES(mutex_);
-  void take(core::ps::ForScript news) PACELINE_EXCLUDES(mutex_);
+  void take(parameter_server::ForScript news) PACELINE_EXCLUDES(mutex_);
   void end(const core::Stop& stop) PACELINE_EXCLUDES(mutex_);
 
-  const core::ps::TrainerInfo& info() const override { return info_; }
+  const parameter_server::TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
-  core::ps::OptimizerStart optimizer_start() override {
+  parameter_server::OptimizerStart optimizer_start() override {
     return std::exchange(optimizer_start_, {});
   }
   void offer_exact(const std::vector<Payload>& shards) override { exact_ = shards; }
-  Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
-                                                 core::ps::ConstShards parameters,
-                                                 core::ps::Shards gradient) override;
+  Result<parameter_server::BatchResult> compute_gradient(
+      const parameter_server::BatchRequest& batch, parameter_server::ConstShards parameters,
+      parameter_server::Shards gradient) override;
 
  private:
   enum class Task : std::uint8_t { None, Step, Read, Write, Hold };
@@ -116,12 +117,12 @@ class Exchange final : public core::ps::Trainer {
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
   // Waits until the script has done the task.
   void ask(Task task) PACELINE_REQUIRES(mutex_);
-  void write_model(core::ps::ConstShards parameters) PACELINE_REQUIRES(mutex_);
+  void write_model(parameter_server::ConstShards parameters) PACELINE_REQUIRES(mutex_);
   void finish(Task task) PACELINE_REQUIRES(mutex_);
 
-  const core::ps::TrainerInfo info_;
+  const parameter_server::TrainerInfo info_;
   const core::BatchSplit split_ = core::BatchSplit::of(info_.start);
-  core::ps::OptimizerStart optimizer_start_;
+  parameter_server::OptimizerStart optimizer_start_;
   std::vector<Payload> exact_;  // Only the compute thread uses it.
 
   Mutex mutex_;
@@ -131,7 +132,8 @@ class Exchange final : public core::ps::Trainer {
   bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // The script uses views_.
   bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // The worker has the initial parameters.
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
-  core::ps::Shards gradient_ PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
+  parameter_server::Shards gradient_
+      PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
   core::OnFinal on_final_ PACELINE_GUARDED_BY(mutex_);
   // The open step's tables and their gradients. Both are empty outside a step.
   std::span<const core::Table> tables_ PACELINE_GUARDED_BY(mutex_);
@@ -141,8 +143,8 @@ class Exchange final : public core::ps::Trainer {
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   protocol::LearningRates rates_ PACELINE_GUARDED_BY(mutex_);  // The main script's last ones.
-  core::ps::ForScript news_ PACELINE_GUARDED_BY(mutex_);
-  core::ps::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
+  parameter_server::ForScript news_ PACELINE_GUARDED_BY(mutex_);
+  parameter_server::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

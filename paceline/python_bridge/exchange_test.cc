@@ -6,7 +6,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 namespace exchange_test {
 
 using testing::ElementsAre;
@@ -39,7 +39,7 @@ class ExchangeTest : public testing::Test {
     }
   }
 
-  Result<core::ps::BatchResult> step(std::uint64_t position) {
+  Result<parameter_server::BatchResult> step(std::uint64_t position) {
     const std::vector<float> newest = {10, 20, 30};
     const std::vector shards{std::span(newest).first(1), std::span(newest).last(2)};
     return exchange_.compute_gradient({0, position, 1, cancelled_}, shards, {});
@@ -108,4 +108,4 @@ TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {
 }
 
 }  // namespace exchange_test
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

@@ -3,7 +3,7 @@
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/description.h"
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 namespace {
 
 Result<protocol::Enroll> enroll_of(const nlohmann::json& description) {
@@ -47,7 +47,7 @@ Result<std::unique_ptr<LockstepWorker>> LockstepWorker::join(const std::string& 
 
 Status LockstepWorker::start(protocol::Enroll script, core::OwnMemory own) {
   if (auto ok = process_.begin(); !ok) return ok;
-  const core::HostLoad load{.parameters = core::lockstep::model_bytes_of(script) / sizeof(float),
+  const core::HostLoad load{.parameters = lockstep::model_bytes_of(script) / sizeof(float),
                             .merges = process_.config().sync.merge,
                             .forces_sharing = process_.config().sync.force_sharing,
                             .own = own};
@@ -56,10 +56,10 @@ Status LockstepWorker::start(protocol::Enroll script, core::OwnMemory own) {
   process_.make_driver({.save = process_.model_cache()});
   const MutexLock lock(mutex_);
   worker_ = std::make_unique<Worker>(
-      core::lockstep::WorkerOptions{.coordinator = process_.address_of(kCoordinator),
-                                    .script = std::move(script),
-                                    .seed = process_.config().run.seed,
-                                    .keeps_origin = process_.job().is_open},
+      lockstep::WorkerOptions{.coordinator = process_.address_of(kCoordinator),
+                              .script = std::move(script),
+                              .seed = process_.config().run.seed,
+                              .keeps_origin = process_.job().is_open},
       process_.pool());
   thread_ = std::thread([this] { drive(); });
   return {};
@@ -76,4 +76,4 @@ Status LockstepWorker::begin_phase(const std::string& description) {
   return {};
 }
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

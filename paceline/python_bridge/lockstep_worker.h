@@ -17,14 +17,14 @@
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 
-// A LockstepWorker lets two threads use one core::lockstep::Worker: the script's thread, and the
+// A LockstepWorker lets two threads use one lockstep::Worker: the script's thread, and the
 // driver's loop. Both read the clock under the mutex, so the worker's time never goes back.
 class LockstepWorker {
  public:
-  using Action = core::lockstep::Action;
-  using Worker = core::lockstep::Worker;
+  using Action = lockstep::Action;
+  using Worker = lockstep::Worker;
 
   // Makes this process a worker of its run. description.h explains `description`.
   static Result<std::unique_ptr<LockstepWorker>> join(const std::string& description);
@@ -155,7 +155,7 @@ class LockstepWorker {
 
   // The script goes on from its training loop with this action, which the function returns.
   Action go_on(Action action) {
-    if (runtime::take_promotion()) process_.send(core::agent::ActsAsMain{});
+    if (runtime::take_promotion()) process_.send(cluster::ActsAsMain{});
     return action;
   }
 
@@ -172,7 +172,7 @@ class LockstepWorker {
     // The script may become the main one while it waits here.
     if ((runtime::is_main_script() == true || has_failed) &&
         !runtime::Watchdog::instance().is_restarting() && !std::exchange(has_told_agent_, true)) {
-      process_.send(core::agent::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
+      process_.send(cluster::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
     }
     return action;
   }
@@ -269,4 +269,4 @@ class LockstepWorker {
   std::thread thread_;
 };
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

@@ -11,24 +11,24 @@
 #include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 namespace {
 
 using runtime::Watchdog;
 
-core::ps::TrainerInfo info_of(const nlohmann::json& description) {
-  core::ps::TrainerInfo info{.tensors = tensors_of(description),
-                             .dataset_size = description.at("epoch_positions"),
-                             .reads_ahead = description.at("reads_ahead"),
-                             .untrained = description.at("untrained"),
-                             .start = description.at("start").dump(),
-                             .max_steps = description.at("last_step")};
+parameter_server::TrainerInfo info_of(const nlohmann::json& description) {
+  parameter_server::TrainerInfo info{.tensors = tensors_of(description),
+                                     .dataset_size = description.at("epoch_positions"),
+                                     .reads_ahead = description.at("reads_ahead"),
+                                     .untrained = description.at("untrained"),
+                                     .start = description.at("start").dump(),
+                                     .max_steps = description.at("last_step")};
   info.profile = profile_of(description);
   info.memory = memory_of(description);
   info.has_script_state = true;
   if (const nlohmann::json& data = description.at("data_set"); !data.is_null()) {
     const protocol::DataPartitions set{data.at("sizes"), data.at("held"), data.at("names")};
-    info.inputs = core::ps::data_set_text(set);
+    info.inputs = parameter_server::data_set_text(set);
     if (set.sizes.size() > 1) info.partitions = set;
   }
   return info;
@@ -36,7 +36,7 @@ core::ps::TrainerInfo info_of(const nlohmann::json& description) {
 
 // Returns the newest checkpoint of the run on this machine, in the order of the script's tensors.
 // The result has no shards if there is none.
-core::Checkpoint saved_state(const std::string& folder, const core::ps::TrainerInfo& info) {
+core::Checkpoint saved_state(const std::string& folder, const parameter_server::TrainerInfo& info) {
   const store::RunFolder run{folder};
   const auto saved = store::read_newest_checkpoint(store::model_folders(run), [](const Error&) {});
   if (!saved || !core::fits(**saved, info.tensors, info.dataset_size)) return {};
@@ -71,23 +71,24 @@ Result<std::unique_ptr<PolicyWorker>> PolicyWorker::join(
     std::span<const float> vectors) {
   return with_description(
       description, [&](const nlohmann::json& given) -> Result<std::unique_ptr<PolicyWorker>> {
-        core::ps::TrainerInfo info = info_of(given);
+        parameter_server::TrainerInfo info = info_of(given);
         for (const protocol::Hyperparameters& group : groups)
           info.optimizer_configs.push_back(group.optimizer);
         HeapPool pool;
         const Payload state = vectors.empty() ? nullptr : copy_of(std::as_bytes(vectors), pool);
-        return std::make_unique<PolicyWorker>(worker_of(given), std::move(info),
-                                              core::ps::OptimizerStart{state, given.at("scalars")});
+        return std::make_unique<PolicyWorker>(
+            worker_of(given), std::move(info),
+            parameter_server::OptimizerStart{state, given.at("scalars")});
       });
 }
 
-PolicyWorker::PolicyWorker(runtime::EmbeddedWorker worker, core::ps::TrainerInfo info,
-                           core::ps::OptimizerStart start)
+PolicyWorker::PolicyWorker(runtime::EmbeddedWorker worker, parameter_server::TrainerInfo info,
+                           parameter_server::OptimizerStart start)
     : folder_(worker.folder), exchange_(std::move(info), std::move(start)) {
   worker.news = &news_;
   worker.on_samples = [this](const protocol::Lease& samples) { exchange_.leased(samples); };
   worker.on_message = [this](const protocol::Message& message) { exchange_.heard(message); };
-  worker.on_state = [this](core::ps::ForScript news) { exchange_.take(std::move(news)); };
+  worker.on_state = [this](parameter_server::ForScript news) { exchange_.take(std::move(news)); };
   worker.on_end = [this](const core::Stop& stop) { exchange_.end(stop); };
   thread_ = std::thread(
       [this, worker = std::move(worker)] { runtime::run_embedded_worker(worker, exchange_); });
@@ -105,7 +106,7 @@ void PolicyWorker::leave() {
 std::pair<Exchange::Answer, protocol::Range> PolicyWorker::next(std::uint64_t until) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   const Exchange::Answer answer = exchange_.next(until, batch_);
-  if (runtime::take_promotion()) news_.add(core::agent::ActsAsMain{});
+  if (runtime::take_promotion()) news_.add(cluster::ActsAsMain{});
   return {answer, batch_};
 }
 
@@ -123,7 +124,7 @@ Exchange::Answer PolicyWorker::finish(bool has_failed) {
   if (!std::exchange(has_finished_, true)) {
     is_main_ = runtime::is_main_script() == true;
     if (is_main_ || has_failed) {
-      news_.add(core::agent::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
+      news_.add(cluster::ScriptEnded{has_failed ? ExitCode::Failed : ExitCode::Ok});
     }
   }
   return is_main_ ? exchange_.await_end() : Exchange::Answer::Return;
@@ -141,4 +142,4 @@ Exchange::Answer PolicyWorker::await_optimizer(std::span<float> vectors, std::sp
                                                                                      : Over;
 }
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

@@ -12,10 +12,10 @@
 #include "paceline/python_bridge/exchange.h"
 #include "paceline/runtime/role_process.h"
 
-namespace paceline::script {
+namespace paceline::python_bridge {
 
-// A PolicyWorker runs a core::ps::Worker on a thread of its own. The script's thread meets that
-// worker in the Exchange, which explains the answers.
+// A PolicyWorker runs a parameter_server::Worker on a thread of its own. The script's thread meets
+// that worker in the Exchange, which explains the answers.
 class PolicyWorker {
  public:
   // Makes this process a worker of its run. description.h explains `description`. `groups` has an
@@ -24,8 +24,8 @@ class PolicyWorker {
       const std::string& description, const std::vector<protocol::Hyperparameters>& groups,
       std::span<const float> vectors);
 
-  PolicyWorker(runtime::EmbeddedWorker worker, core::ps::TrainerInfo info,
-               core::ps::OptimizerStart start);
+  PolicyWorker(runtime::EmbeddedWorker worker, parameter_server::TrainerInfo info,
+               parameter_server::OptimizerStart start);
   ~PolicyWorker() { leave(); }
   PolicyWorker(const PolicyWorker&) = delete;
   PolicyWorker& operator=(const PolicyWorker&) = delete;
@@ -56,4 +56,4 @@ class PolicyWorker {
   std::thread thread_;
 };
 
-}  // namespace paceline::script
+}  // namespace paceline::python_bridge

@@ -22,7 +22,7 @@ constexpr char kPieceMark = '=';  // No JSON begins with it.
 // of the training share a slow link with a piece for a moment only.
 class Download {
  public:
-  Download(const core::agent::FetchCheckpoint& fetch, const CheckpointLink& link)
+  Download(const cluster::FetchCheckpoint& fetch, const CheckpointLink& link)
       : fetch_(fetch), link_(link) {}
 
   // Writes at most `room` bytes. `files` follow store::kCheckpointParts.
@@ -68,7 +68,7 @@ class Download {
     return fail(may_pass ? Code::Unavailable : Code::NotFound, refused.error().what);
   }
 
-  const core::agent::FetchCheckpoint& fetch_;
+  const cluster::FetchCheckpoint& fetch_;
   const CheckpointLink& link_;
   std::size_t piece_bytes_ = 2 * kSmallestPiece;
   Duration took_{};  // Duration of the last request.
@@ -102,7 +102,7 @@ void CheckpointSender::begin(HostId caller, core::ModelPart newest) {
 
 std::string CheckpointSender::answer(HostId caller, const AskCheckpoint& piece) {
   const auto refuse = [](Code code, const char* why) {
-    return report::json_line(refusal({code, why}));
+    return monitoring::json_line(refusal({code, why}));
   };
   if (piece.file == 0 && piece.offset == 0) begin(caller, piece.newest);
   const auto copy = std::ranges::find(copies_, caller, &Copy::caller);
@@ -123,7 +123,7 @@ std::string CheckpointSender::answer(HostId caller, const AskCheckpoint& piece) 
 
 // ---- receiving ----
 
-Result<core::SavedProgress> CheckpointReceiver::fetch(const core::agent::FetchCheckpoint& fetch,
+Result<core::SavedProgress> CheckpointReceiver::fetch(const cluster::FetchCheckpoint& fetch,
                                                       const core::SavedProgress& offered,
                                                       const CheckpointLink& link) {
   if (fetch.part == core::ModelPart::BestModel) {
@@ -142,7 +142,7 @@ Result<core::SavedProgress> CheckpointReceiver::fetch(const core::agent::FetchCh
 }
 
 // A coordinator needs as much room again to read the checkpoint.
-Result<core::SavedProgress> CheckpointReceiver::to_disk(const core::agent::FetchCheckpoint& fetch,
+Result<core::SavedProgress> CheckpointReceiver::to_disk(const cluster::FetchCheckpoint& fetch,
                                                         const CheckpointLink& link) const {
   const store::RunFolder run = places_.run.through_link();
   const std::filesystem::path folder = run.path / "incoming-checkpoint";
@@ -165,7 +165,7 @@ Result<core::SavedProgress> CheckpointReceiver::to_disk(const core::agent::Fetch
 }
 
 // A link needs no room on a disk. The next coordinator reads the checkpoint through the links.
-Result<core::SavedProgress> CheckpointReceiver::to_memory(const core::agent::FetchCheckpoint& fetch,
+Result<core::SavedProgress> CheckpointReceiver::to_memory(const cluster::FetchCheckpoint& fetch,
                                                           const CheckpointLink& link) {
   std::vector<os::Fd> files(store::kCheckpointParts.size());
   std::ranges::generate(files, os::open_in_memory);

@@ -67,13 +67,13 @@ class CheckpointReceiver {
   // shares its disk with that one needs no copy. Returns Code::Unavailable if a request fails,
   // Code::Corruption if the checkpoint is damaged, and Code::Refused if it needs more than half of
   // the free room.
-  Result<core::SavedProgress> fetch(const core::agent::FetchCheckpoint& fetch,
+  Result<core::SavedProgress> fetch(const cluster::FetchCheckpoint& fetch,
                                     const core::SavedProgress& offered, const CheckpointLink& link);
 
  private:
-  Result<core::SavedProgress> to_disk(const core::agent::FetchCheckpoint& fetch,
+  Result<core::SavedProgress> to_disk(const cluster::FetchCheckpoint& fetch,
                                       const CheckpointLink& link) const;
-  Result<core::SavedProgress> to_memory(const core::agent::FetchCheckpoint& fetch,
+  Result<core::SavedProgress> to_memory(const cluster::FetchCheckpoint& fetch,
                                         const CheckpointLink& link);
 
   CheckpointPlaces places_;

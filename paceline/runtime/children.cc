@@ -13,8 +13,6 @@
 namespace paceline::runtime {
 namespace {
 
-namespace agent = core::agent;
-
 // Unread bytes at which a child counts as frozen. It gets no further commands.
 constexpr std::size_t kMaxUnread = 64U << 20U;
 
@@ -45,16 +43,16 @@ bool runs_foreign_code(NodeId node) { return node.role == Role::Worker || node =
 
 // ---- one child ----
 
-void ExitReport::note(const agent::Event& event) {
+void ExitReport::note(const cluster::Event& event) {
   if (const auto* stop = std::get_if<core::Stop>(&event)) stop_ = *stop;
-  if (const auto* failed = std::get_if<agent::CannotStart>(&event)) {
+  if (const auto* failed = std::get_if<cluster::CannotStart>(&event)) {
     stop_ = {exit_code_of(failed->error), to_string(failed->error)};
   }
-  if (const auto* memory = std::get_if<agent::OutOfMemory>(&event)) {
+  if (const auto* memory = std::get_if<cluster::OutOfMemory>(&event)) {
     out_of_memory_ = out_of_memory_.value_or(memory->samples);
     has_thrown_ = true;
   }
-  if (const auto* ended = std::get_if<agent::ScriptEnded>(&event)) {
+  if (const auto* ended = std::get_if<cluster::ScriptEnded>(&event)) {
     has_script_ended_ = true;
     has_thrown_ |= ended->exit_code != ExitCode::Ok;
   }
@@ -90,13 +88,13 @@ std::string ExitReport::cause(os::Ending how, const std::string& log) const {
 
 // ---- what the agent asks ----
 
-void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& command,
+void Children::start(cluster::ChildId id, NodeId node, const os::ProcessSpec& command,
                      const Job& job) {
   auto process = os::Child::start(command);
   if (!process) {
-    news_.push_back({id, node, Event(agent::CannotStart{process.error()})});
+    news_.push_back({id, node, Event(cluster::CannotStart{process.error()})});
     news_.push_back(
-        {id, node, agent::ChildEnded{id, to_int(ExitCode::Refused), 0, process.error().what}});
+        {id, node, cluster::ChildEnded{id, to_int(ExitCode::Refused), 0, process.error().what}});
     return;
   }
   const int out = process->out.get();
@@ -105,14 +103,14 @@ void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& comm
   flush(children_.at(id));
 }
 
-void Children::kill(agent::ChildId id) {
+void Children::kill(cluster::ChildId id) {
   const auto found = children_.find(id);
   if (found == children_.end()) return;
   found->second.is_killed = true;
   os::kill_process(found->second.process.pid);
 }
 
-void Children::tell(agent::ChildId id, const Command& command) {
+void Children::tell(cluster::ChildId id, const Command& command) {
   const auto found = children_.find(id);
   if (found == children_.end() || found->second.unsent.size() > kMaxUnread) return;
   Member& child = found->second;
@@ -156,7 +154,7 @@ std::vector<Children::News> Children::collect() {
   return std::exchange(news_, {});
 }
 
-void Children::read(agent::ChildId id, Member& child) {
+void Children::read(cluster::ChildId id, Member& child) {
   for (const std::string& line : child.lines.read()) {
     auto event = parse_event(line);
     if (!event) {
@@ -164,7 +162,7 @@ void Children::read(agent::ChildId id, Member& child) {
           << (runs_foreign_code(child.node) ? line : to_string(event.error())) << '\n';
       continue;
     }
-    if (const auto* said = std::get_if<agent::Event>(&*event)) child.exit_report.note(*said);
+    if (const auto* said = std::get_if<cluster::Event>(&*event)) child.exit_report.note(*said);
     if (const auto* script = std::get_if<ScriptProcess>(&*event)) {
       child.wrapped_pid = script->pid == child.process.pid ? 0 : script->pid;
     }
@@ -173,7 +171,7 @@ void Children::read(agent::ChildId id, Member& child) {
 }
 
 // Returns false if a script outlives its wrapper.
-bool Children::end(agent::ChildId id, Member& child, os::Ending how) {
+bool Children::end(cluster::ChildId id, Member& child, os::Ending how) {
   // A SIGTERM to all processes ends a shell at once, while the script still hands over its model.
   if (const int rest = child.wrapped_pid != 0 ? os::child_above(child.wrapped_pid) : 0; rest != 0) {
     child.process.pid = rest;
@@ -185,15 +183,15 @@ bool Children::end(agent::ChildId id, Member& child, os::Ending how) {
   if (how.signal == SIGKILL && !child.is_killed && os::memory_kills() > memory_kills_) {
     ++memory_kills_;
     if (!child.exit_report.is_out_of_memory())
-      news_.push_back({id, child.node, Event(agent::OutOfMemory{})});
-    child.exit_report.note(agent::OutOfMemory{});
+      news_.push_back({id, child.node, Event(cluster::OutOfMemory{})});
+    child.exit_report.note(cluster::OutOfMemory{});
   }
   const std::string cause = child.exit_report.cause(how, folder_.now().log(child.node).string());
-  news_.push_back({id, child.node, agent::ChildEnded{id, how.exit_code, how.signal, cause}});
+  news_.push_back({id, child.node, cluster::ChildEnded{id, how.exit_code, how.signal, cause}});
   return true;
 }
 
-std::optional<agent::ChildId> Children::find(NodeId node) const {
+std::optional<cluster::ChildId> Children::find(NodeId node) const {
   for (const auto& [id, child] : children_) {
     if (child.node == node && !child.is_killed) return id;
   }

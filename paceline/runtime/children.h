@@ -20,7 +20,7 @@ namespace paceline::runtime {
 // An ExitReport collects what a process has said, to explain its end.
 class ExitReport {
  public:
-  void note(const core::agent::Event& event);
+  void note(const cluster::Event& event);
   bool is_out_of_memory() const { return out_of_memory_.has_value(); }
 
   // A script's command may be a wrapper, such as a shell script, that starts Python. This returns
@@ -43,22 +43,22 @@ class Children {
  public:
   explicit Children(store::RunFolder folder) : folder_(std::move(folder)) {}
 
-  void start(core::agent::ChildId id, NodeId node, const os::ProcessSpec& command, const Job& job);
+  void start(cluster::ChildId id, NodeId node, const os::ProcessSpec& command, const Job& job);
   // These two ignore a child that has ended.
-  void kill(core::agent::ChildId id);
-  void tell(core::agent::ChildId id, const Command& command);
+  void kill(cluster::ChildId id);
+  void tell(cluster::ChildId id, const Command& command);
   void close_inputs();  // Each child's role ends when it sees that.
 
   // Waits until a child's pipe or one of `readers` is ready.
   void wait(std::vector<int> readers, Duration timeout) const;
   struct News {
-    core::agent::ChildId child = 0;
+    cluster::ChildId child = 0;
     NodeId node;
-    std::variant<Event, core::agent::ChildEnded> what;
+    std::variant<Event, cluster::ChildEnded> what;
   };
   std::vector<News> collect();
 
-  std::optional<core::agent::ChildId> find(NodeId node) const;
+  std::optional<cluster::ChildId> find(NodeId node) const;
   struct Listed {
     NodeId node;
     int pid = 0;
@@ -79,11 +79,11 @@ class Children {
   };
 
   void flush(Member& child);
-  void read(core::agent::ChildId id, Member& child);
-  bool end(core::agent::ChildId id, Member& child, os::Ending how);
+  void read(cluster::ChildId id, Member& child);
+  bool end(cluster::ChildId id, Member& child, os::Ending how);
 
   const store::RunFolder folder_;
-  std::map<core::agent::ChildId, Member> children_;
+  std::map<cluster::ChildId, Member> children_;
   std::vector<News> news_;
   // Kills by the kernel that are explained, or came before the run.
   std::uint64_t memory_kills_ = os::memory_kills();

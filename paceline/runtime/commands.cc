@@ -9,7 +9,7 @@ namespace paceline::runtime {
 namespace {
 
 // A script finds this in PACELINE_WORKER.
-std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& spec,
+std::string settings_of(const cluster::Spawn& spawn, const store::RunSpec& spec,
                         const store::RunFolder& folder, const Programs& programs) {
   const std::string code = spec.code.scheme == "none" ? "" : spec.code.scheme;
   const nlohmann::json worker = {
@@ -45,7 +45,7 @@ std::string builtin_worker(const store::RunSpec& spec, const Programs& programs)
 
 }  // namespace
 
-os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec& spec,
+os::ProcessSpec command_of(const cluster::Spawn& spawn, const store::RunSpec& spec,
                            const store::RunFolder& folder, const Programs& programs) {
   const NodeId node = spawn.node;
   const std::string path = store::absolute_path(folder.path);

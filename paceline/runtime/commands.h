@@ -19,7 +19,7 @@ struct Programs {
 };
 
 // The process may change its working directory, so it gets the run's folder as an absolute path.
-os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec& spec,
+os::ProcessSpec command_of(const cluster::Spawn& spawn, const store::RunSpec& spec,
                            const store::RunFolder& folder, const Programs& programs);
 
 }  // namespace paceline::runtime

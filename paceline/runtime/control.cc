@@ -16,7 +16,7 @@
 namespace paceline::runtime {
 namespace {
 
-using report::Json;
+using monitoring::Json;
 
 constexpr Duration kAnswer = std::chrono::seconds(8);
 // A host holds a request for a while during an election, and a change of the map needs a majority.
@@ -34,7 +34,7 @@ Result<Json> ask_leader(std::string& address, const net::Credentials& credential
       answer.error().code = Code::Unavailable;
     }
     if (!answer || !answer->contains("redirect")) return answer;
-    address = report::text(*answer, "redirect");
+    address = monitoring::text(*answer, "redirect");
   }
   return fail(Code::Unavailable, "the run is choosing a new leader", "try again in a moment");
 }
@@ -87,23 +87,24 @@ Result<double> upload_rate(const net::JoinToken& run, double round_trip) {
 // A host listens beyond the loopback only if the run does.
 Result<std::shared_ptr<Port>> open_port(const net::JoinToken& run, const Application& application,
                                         const Json& hello) {
-  const Duration link_timeout = from_seconds(std::clamp(
-      report::number(hello, "link_timeout").value_or(to_seconds(core::kLinkTimeout)), 0.1, 1e6));
+  const Duration link_timeout = from_seconds(
+      std::clamp(monitoring::number(hello, "link_timeout").value_or(to_seconds(core::kLinkTimeout)),
+                 0.1, 1e6));
   if (!application.listens) return Port::open({""}, link_timeout);
   if (!application.listen.empty()) return Port::open({application.listen}, link_timeout);
   const std::string there = ip_of(run.address);
   std::string here = os::any_host(there);
-  if (report::field(hello, "is_local") == true) here = os::is_ipv6(there) ? "::1" : "127.0.0.1";
+  if (monitoring::field(hello, "is_local") == true) here = os::is_ipv6(there) ? "::1" : "127.0.0.1";
   return Port::open({tcp_address(here, port_of(run.address)), tcp_address(here, 0), ""},
                     link_timeout);
 }
 
 // A run of another version or script refuses this host, and says better what is wrong.
 Status check_run(const Json& hello, const Application& application) {
-  const bool is_alike = report::field(hello, "protocol") == protocol::kProtocolVersion &&
-                        report::text(hello, "script") == application.script_sha256;
+  const bool is_alike = monitoring::field(hello, "protocol") == protocol::kProtocolVersion &&
+                        monitoring::text(hello, "script") == application.script_sha256;
   if (!is_alike || !application.check_config) return {};
-  return application.check_config(report::text(hello, "config"));
+  return application.check_config(monitoring::text(hello, "config"));
 }
 
 Result<std::string> offered_address(const Port& port, const Application& application) {
@@ -129,9 +130,9 @@ Result<Json> ask_host(const std::string& address, const net::Credentials& creden
 Result<Json> ask_for_status(const net::JoinToken& run) {
   auto answer = ask_host(run.address, {run.token}, AskStatus{}, kAnswer);
   if (!answer || !answer->contains("redirect")) return answer;
-  std::string leader = report::text(*answer, "redirect");
+  std::string leader = monitoring::text(*answer, "redirect");
   auto fresh = ask_leader(leader, {run.token}, AskStatus{}, std::chrono::seconds(2));
-  const Json& known = report::field(*answer, "status");
+  const Json& known = monitoring::field(*answer, "status");
   return fresh || !known.is_object() ? fresh : Result<Json>(known);
 }
 
@@ -186,15 +187,15 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
                 .round_trip_microseconds = static_cast<std::uint32_t>(1e6 * link.round_trip)}};
   join.signature = (*port)->identity().sign(text_to_sign(join.offer, run.token));
   if (application.find_checkpoints) {
-    const OwnCheckpoints own =
-        application.find_checkpoints(report::text(*hello, "run"), report::text(*hello, "config"));
+    const OwnCheckpoints own = application.find_checkpoints(monitoring::text(*hello, "run"),
+                                                            monitoring::text(*hello, "config"));
     join.offer.checkpoint = own.of_this_run;
     join.checkpoint = own.of_earlier_runs;
   }
   std::string leader = run.address;
   auto welcome = ask_leader(leader, {run.token}, join, kDecision).and_then(parse_welcome);
   if (!welcome) return fail(welcome.error());
-  const core::agent::Host* const self = welcome->map.find_key(join.offer.key);
+  const cluster::Host* const self = welcome->map.find_key(join.offer.key);
   if (self == nullptr || self->offer.workers != application.workers)
     return fail(Code::InvalidArgument, "the run's map does not have this machine with its workers");
   Admission admission{.run = welcome->run,
@@ -207,8 +208,8 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
                       .self = self->id,
                       .script_sha256 = application.script_sha256,
                       .port = std::move(*port)};
-  for (const core::agent::Host& host : admission.map.hosts) {
-    if (report::field(*hello, "host") == host.id) admission.addresses[host.id] = run.address;
+  for (const cluster::Host& host : admission.map.hosts) {
+    if (monitoring::field(*hello, "host") == host.id) admission.addresses[host.id] = run.address;
   }
   if (leader != run.address) admission.addresses[admission.map.leader] = leader;
   if (!welcome->unreachable.empty()) {
@@ -224,10 +225,10 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
 
 Result<std::string> ask_as_owner(Owner owner, const Request& request) {
   return ask_leader(owner.address, {.identity = owner.key}, request, kDecision)
-      .map([](const Json& answer) { return report::text(answer, "token"); });
+      .map([](const Json& answer) { return monitoring::text(answer, "token"); });
 }
 
-core::agent::StopRun stop_request() { return {cat("the owner asked from ", machine_name())}; }
+cluster::StopRun stop_request() { return {cat("the owner asked from ", machine_name())}; }
 
 // ---- files ----
 

@@ -33,27 +33,27 @@ inline constexpr const char* kNameVariable = "PACELINE_NAME";
 std::string machine_name();
 
 // Sends a request (requests.h) to that host alone. The answer may be a redirect.
-Result<report::Json> ask_host(const std::string& address, const net::Credentials& credentials,
-                              const Request& request, Duration timeout,
-                              const std::stop_token& stop = {});
+Result<monitoring::Json> ask_host(const std::string& address, const net::Credentials& credentials,
+                                  const Request& request, Duration timeout,
+                                  const std::stop_token& stop = {});
 
 // ---- with the token ----
 
 // Returns what `paceline status --json` prints. A host that knows no leader answers by itself, with
 // the phase "waiting".
-Result<report::Json> ask_for_status(const net::JoinToken& run);
+Result<monitoring::Json> ask_for_status(const net::JoinToken& run);
 // Returns the history that the leader's monitor has saved.
-Result<report::Json> ask_for_history(net::JoinToken run, Duration timeout,
-                                     const std::stop_token& stop = {});
+Result<monitoring::Json> ask_for_history(net::JoinToken run, Duration timeout,
+                                         const std::stop_token& stop = {});
 // `question` comes from a FrameReader, which also reads the answer (frame_log.h).
-Result<report::Json> ask_for_frames(net::JoinToken run, const report::Json& question,
-                                    Duration timeout, const std::stop_token& stop = {});
+Result<monitoring::Json> ask_for_frames(net::JoinToken run, const monitoring::Json& question,
+                                        Duration timeout, const std::stop_token& stop = {});
 
 // Measures the link to that host. It exchanges up to 9 MB, and far less on a slow link.
 Result<core::LinkStats> measure_link(const net::JoinToken& run);
 
 struct OwnCheckpoints {
-  core::SavedProgress of_this_run = {};  // See core::agent::Offer::checkpoint.
+  core::SavedProgress of_this_run = {};  // See cluster::Offer::checkpoint.
   OwnCheckpoint of_earlier_runs = {};
 };
 struct Application {
@@ -64,7 +64,7 @@ struct Application {
   std::string listen = {};
   // "HOST:PORT" or "HOST" for other hosts to dial. If empty, they dial what the run sees.
   std::string advertise = {};
-  bool is_secondary = false;  // See core::agent::Offer.
+  bool is_secondary = false;  // See cluster::Offer.
   // Checks the run's RunSpec as TOML before this host asks, because a run waits for each host that
   // it has admitted.
   std::function<Status(const std::string&)> check_config = {};
@@ -81,7 +81,7 @@ struct Admission {
   // Only run_host() needs the rest.
   std::string job_id;
   protocol::Secret secret{};
-  core::agent::ClusterMap map;
+  cluster::ClusterMap map;
   HostId self = 0;
   std::string script_sha256;
   // Addresses at which this host has reached other hosts. They may be tunnels.
@@ -99,7 +99,7 @@ struct Owner {
 };
 // Sends stop_request(), SaveNow, Remove or Revoke. Returns the token, which the last two change.
 Result<std::string> ask_as_owner(Owner owner, const Request& request);
-core::agent::StopRun stop_request();
+cluster::StopRun stop_request();
 
 // ---- files ----
 

@@ -12,9 +12,9 @@
 
 namespace paceline::runtime {
 
-// Drives a core::ps::DataSetQuery inside a script, on a thread of its own. The script has no worker
-// yet, and the agent treats it like any script that still prepares. So the client takes no command
-// from the agent, and leaves the job in its pipe.
+// Drives a parameter_server::DataSetQuery inside a script, on a thread of its own. The script has
+// no worker yet, and the agent treats it like any script that still prepares. So the client takes
+// no command from the agent, and leaves the job in its pipe.
 class DataSetClient {
  public:
   // `from_agent` is the pipe with the job. The client does not close it.
@@ -26,13 +26,13 @@ class DataSetClient {
 
   // Waits up to `time` for the query's end, and returns why it has ended.
   std::optional<core::Stop> await_end(Duration time);
-  const core::ps::DataSetQuery& query() const { return query_; }  // Valid after the end.
+  const parameter_server::DataSetQuery& query() const { return query_; }  // Valid after the end.
 
  private:
   net::Pool pool_;
   net::EventLoop loop_;
   Driver driver_;
-  core::ps::DataSetQuery query_;
+  parameter_server::DataSetQuery query_;
   std::shared_future<core::Stop> end_;
 };
 

@@ -178,12 +178,12 @@ void Driver::carry_out(core::Compute&& compute) {
   };
   cancelled_ = std::make_shared<std::atomic<bool>>(false);
   compute_->submit([this, job = std::move(compute), cancelled = cancelled_] {
-    post(core::ps::carry_out(job, *effects_.trainer, *cancelled));
+    post(parameter_server::carry_out(job, *effects_.trainer, *cancelled));
   });
 }
 
 void Driver::carry_out(core::ComputeMore&& more) {
-  compute_->submit([this, job = std::move(more)] { post(core::ps::carry_out(job)); });
+  compute_->submit([this, job = std::move(more)] { post(parameter_server::carry_out(job)); });
 }
 
 void Driver::carry_out(core::Decode&& decode) {
@@ -233,7 +233,7 @@ void Driver::carry_out(core::Save&& save) {
   ++saving_;
   files_->submit([this, is_best, what = std::move(save)] {
     const bool is_last = what.is_last();
-    const bool needs_hash = is_last && core::lockstep::holds_replica(what.checkpoint);
+    const bool needs_hash = is_last && lockstep::holds_replica(what.checkpoint);
     const std::string sha256 = needs_hash ? sha256_of(what.checkpoint) : "";
     Status saved;
     try {

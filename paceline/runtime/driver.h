@@ -28,10 +28,10 @@ namespace paceline::runtime {
 // A role's outputs act on these objects, and on its links. Members that a role does not use are
 // null.
 struct Effects {
-  core::ps::Trainer* trainer = nullptr;    // For workers.
-  Payload optimizer;                       // A worker's OptimizerStart::vectors.
-  core::Evaluation* evaluation = nullptr;  // For the evaluator.
-  Recorder* recorder = nullptr;            // For the coordinator.
+  parameter_server::Trainer* trainer = nullptr;  // For workers.
+  Payload optimizer;                             // A worker's OptimizerStart::vectors.
+  core::Evaluation* evaluation = nullptr;        // For the evaluator.
+  Recorder* recorder = nullptr;                  // For the coordinator.
   std::function<void(const core::Log&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;

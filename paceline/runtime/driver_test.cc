@@ -105,7 +105,7 @@ class Fit final : public core::GradientSource {
     return core::GradientResult{loss};
   }
 
-  core::ps::ModelTrainer trainer{*this, kSamples};
+  parameter_server::ModelTrainer trainer{*this, kSamples};
 
  private:
   std::shared_future<void> latch_;
@@ -224,7 +224,7 @@ class Cluster {
                                       ? (folder_ / "decisions.jsonl").string()
                                       : options.decisions_file;
     recorder_.emplace(decisions, (folder_ / "metrics.jsonl").string());
-    core::ps::CoordinatorOptions wanted;
+    parameter_server::CoordinatorOptions wanted;
     wanted.workers = options.workers;
     wanted.servers = options.servers;
     wanted.evaluation.enabled = options.evaluator;
@@ -233,7 +233,8 @@ class Cluster {
     wanted.lr = 0.1;
     wanted.evaluation.every_samples = 200;
     coordinator_ = std::make_unique<Live>(kCoordinator, Effects{.recorder = &*recorder_});
-    auto role = std::make_unique<core::ps::Coordinator>(wanted, *sync::make_policy(options.policy));
+    auto role =
+        std::make_unique<parameter_server::Coordinator>(wanted, *sync::make_policy(options.policy));
     stats_of_ = role.get();
     address_ = coordinator_->listen(folder_);
     coordinator_->start(std::move(role));
@@ -276,24 +277,25 @@ class Cluster {
   void start_server(std::uint32_t s) {
     auto& live = servers_.emplace_back(std::make_unique<Live>(server_node(s), Effects{}));
     const std::string address = live->listen(folder_);
-    core::ps::ServerOptions options{
+    parameter_server::ServerOptions options{
         .index = s, .coordinator = address_, .address = address, .process_id = s + 1};
-    live->start(std::make_unique<core::ps::Server>(options, live->pool()));
+    live->start(std::make_unique<parameter_server::Server>(options, live->pool()));
   }
   void start_worker(std::uint32_t w) {
     sources_.push_back(std::make_unique<Fit>(options_.latch));
     auto& live = workers_.emplace_back(
         std::make_unique<Live>(worker_node({w}), Effects{.trainer = &sources_.back()->trainer}));
-    core::ps::WorkerOptions options{.id = {w},
-                                    .coordinator = address_,
-                                    .process_id = w + 1,
-                                    .trainer = sources_.back()->trainer.info()};
-    live->start(std::make_unique<core::ps::Worker>(options, live->pool()));
+    parameter_server::WorkerOptions options{.id = {w},
+                                            .coordinator = address_,
+                                            .process_id = w + 1,
+                                            .trainer = sources_.back()->trainer.info()};
+    live->start(std::make_unique<parameter_server::Worker>(options, live->pool()));
   }
   void start_evaluator() {
     evaluator_ = std::make_unique<Live>(kEvaluator, Effects{.evaluation = &distance_});
-    core::ps::EvaluatorOptions options{.coordinator = address_, .parameter_count = kParameters};
-    evaluator_->start(std::make_unique<core::ps::Evaluator>(options));
+    parameter_server::EvaluatorOptions options{.coordinator = address_,
+                                               .parameter_count = kParameters};
+    evaluator_->start(std::make_unique<parameter_server::Evaluator>(options));
   }
 
   RunOptions options_;
@@ -306,7 +308,7 @@ class Cluster {
   std::vector<std::unique_ptr<Live>> servers_;
   std::vector<std::unique_ptr<Live>> workers_;
   std::unique_ptr<Live> evaluator_;
-  const core::ps::Coordinator* stats_of_ = nullptr;
+  const parameter_server::Coordinator* stats_of_ = nullptr;
 };
 
 class EveryPolicy : public ::testing::TestWithParam<std::string> {};
@@ -370,7 +372,7 @@ TEST(Driver, TheRunsFilesAreWholeWhenItEnds) {
   ASSERT_EQ(run.end().exit_code, ExitCode::Ok);
   std::uint64_t applied = 0;
   for (const std::string& line : run.lines("decisions.jsonl")) {
-    const auto decision = core::ps::parse_decision(line);
+    const auto decision = parameter_server::parse_decision(line);
     ASSERT_TRUE(decision) << line;
     for (const auto& apply : decision->decision.apply) applied += apply.pushes.size();
   }
@@ -429,7 +431,7 @@ core::Compute compute_of(Step step, BufferPool& pool) {
   return {.step = step,
           .count = 4,
           .batch = 4,
-          .encoder = *core::ps::make_gradient_encoder({.pool = &pool}, nullptr)};
+          .encoder = *parameter_server::make_gradient_encoder({.pool = &pool}, nullptr)};
 }
 
 TEST(Driver, NothingReentersAndNothingFollowsAStop) {

@@ -22,17 +22,16 @@ constexpr double kHandshakeBytes = 1500;
 constexpr std::uint64_t kMinSpeedForHistory = 64'000;  // bytes per second
 
 // A host measures its link when it joins, so the first host has no speed.
-std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Offer& other) {
+std::uint64_t speed_between(const cluster::Offer& one, const cluster::Offer& other) {
   const auto [low, high] = std::minmax(one.bytes_per_second, other.bytes_per_second);
   return low > 0 ? low : high;
 }
 
 // The first hosts are the likely next leaders, and the main script logs the run to its trackers.
-std::optional<Ranks> ranks_to_fetch(const core::agent::ClusterMap& map,
-                                    const core::agent::Host& self) {
+std::optional<Ranks> ranks_to_fetch(const cluster::ClusterMap& map, const cluster::Host& self) {
   constexpr std::ptrdiff_t kHostsWithAllWorkers = 8;
-  const auto earlier = std::ranges::count_if(map.hosts, [&](const core::agent::Host& host) {
-    return host.id < self.id && host.presence == core::agent::Presence::Active;
+  const auto earlier = std::ranges::count_if(map.hosts, [&](const cluster::Host& host) {
+    return host.id < self.id && host.presence == cluster::Presence::Active;
   });
   const Ranks own{self.first_worker, self.offer.workers};
   if (earlier < kHostsWithAllWorkers || own.has(map.main_worker)) return std::nullopt;
@@ -47,9 +46,9 @@ Fetcher::Fetcher(net::Identity identity, Needs needs, std::function<void(News)> 
       needs_(needs),
       thread_([this](const std::stop_token& stop) { keep_fetching(stop); }) {}
 
-void Fetcher::see(const View& view, const report::Frame& known) {
-  const core::agent::Host* const leader = view.map->find(view.map->leader);
-  const core::agent::Host* const self = view.map->find(view.self);
+void Fetcher::see(const View& view, const monitoring::Frame& known) {
+  const cluster::Host* const leader = view.map->find(view.map->leader);
+  const cluster::Host* const self = view.map->find(view.self);
   Source source;
   if (leader != nullptr && self != nullptr && leader != self) {
     // Each host that may lead needs the statistics. Of two hosts, that includes one behind NAT.
@@ -135,7 +134,7 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   FrameReader::News read = reader.read(*answer);
   const Duration took = std::chrono::steady_clock::now() - asked;
   // The request's time includes round trips, and the link may be faster than it has seemed.
-  const double bytes = kHandshakeBytes + static_cast<double>(report::json_line(*answer).size());
+  const double bytes = kHandshakeBytes + static_cast<double>(monitoring::json_line(*answer).size());
   const double busy =
       speed > 0 ? std::min(to_seconds(took), bytes / static_cast<double>(speed)) : 0;
   const double rest =
@@ -149,7 +148,7 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const Duration turn = from_seconds(only && !needs_.batching ? followers_ / kFetchesPerSecond : 0);
   const Duration pause = std::max({min_pause, read.pause, 4 * on_link, turn});
   News news{.frames = std::move(read.frames), .delay = std::max(pause - kFetchEvery, Duration{})};
-  if (auto stats = parse_stats(report::text(*answer, "stats"))) {
+  if (auto stats = parse_stats(monitoring::text(*answer, "stats"))) {
     // Before the training, the next leader must know each choice that the coordinator makes.
     if (stats->phase == core::Phase::Training)
       stats_due_ = asked + std::max(kStatsEvery, 3 * pause);

@@ -23,8 +23,8 @@ namespace paceline::runtime {
 class Fetcher {
  public:
   struct News {
-    report::Json history = {};  // Null except once, on a host that has joined.
-    std::vector<report::Frame> frames = {};
+    monitoring::Json history = {};  // Null except once, on a host that has joined.
+    std::vector<monitoring::Frame> frames = {};
     std::optional<core::RunStats> stats = {};  // Its times are still those of the leader.
     Duration delay{};                          // Extra delay of the next news.
   };
@@ -37,7 +37,7 @@ class Fetcher {
   Fetcher(net::Identity identity, Needs needs, std::function<void(News)> on_news);
 
   // `known` is the newest frame that this host has.
-  void see(const View& view, const report::Frame& known) PACELINE_EXCLUDES(mutex_);
+  void see(const View& view, const monitoring::Frame& known) PACELINE_EXCLUDES(mutex_);
   void refresh() PACELINE_EXCLUDES(mutex_);  // Ends the pause, which is long on a slow link.
   void watch_all_workers() PACELINE_EXCLUDES(mutex_);
   // Asks once more, briefly, for the run's last frame. It waits for the answer.
@@ -67,7 +67,7 @@ class Fetcher {
   Mutex mutex_;
   Condition changed_;
   Source source_ PACELINE_GUARDED_BY(mutex_);
-  report::Frame known_ PACELINE_GUARDED_BY(mutex_);
+  monitoring::Frame known_ PACELINE_GUARDED_BY(mutex_);
   std::stop_source is_stale_ PACELINE_GUARDED_BY(mutex_);  // Ends the requests to `source_`.
   std::jthread thread_;
 };

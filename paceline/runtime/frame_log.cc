@@ -31,7 +31,7 @@ struct ItemRoom {
   std::size_t left_out = limit;
 
   // Returns what fits of the frame, without its status.
-  report::Frame take(const report::Frame& frame) {
+  monitoring::Frame take(const monitoring::Frame& frame) {
     return {.began = frame.began,
             .seconds = frame.seconds,
             .points = take_newest(frame.points, points),
@@ -51,22 +51,22 @@ ItemRoom room_for(std::uint64_t bytes_per_second) {
 }
 
 // Leaves out all that grows with the run. The reader is a host, so its map has the list of hosts.
-report::Frame narrowed(const report::Frame& whole, const Ranks& ranks) {
-  report::Frame part{.began = whole.began,
-                     .seconds = whole.seconds,
-                     .points = whole.points,
-                     .barriers = whole.barriers};
+monitoring::Frame narrowed(const monitoring::Frame& whole, const Ranks& ranks) {
+  monitoring::Frame part{.began = whole.began,
+                         .seconds = whole.seconds,
+                         .points = whole.points,
+                         .barriers = whole.barriers};
   const auto is_wanted = [&](const auto& item) { return ranks.has(item.worker); };
   std::ranges::copy_if(whole.spans, std::back_inserter(part.spans), is_wanted);
   std::ranges::copy_if(whole.left_out, std::back_inserter(part.left_out), is_wanted);
   if (!whole.status.is_object()) return part;
-  for (const auto& [key, value] : whole.status.get_ref<const report::Json::object_t&>())
-    part.status[key] = key == "workers" || key == "hosts" ? report::Json::array() : value;
+  for (const auto& [key, value] : whole.status.get_ref<const monitoring::Json::object_t&>())
+    part.status[key] = key == "workers" || key == "hosts" ? monitoring::Json::array() : value;
   std::size_t others = 0;
-  for (const report::Json& worker : report::list(whole.status, "workers")) {
-    if (ranks.has(report::whole_number(worker, "rank"))) {
+  for (const monitoring::Json& worker : monitoring::list(whole.status, "workers")) {
+    if (ranks.has(monitoring::whole_number(worker, "rank"))) {
       part.status["workers"].push_back(worker);
-    } else if (report::text(worker, "state") != "out") {
+    } else if (monitoring::text(worker, "state") != "out") {
       ++others;
     }
   }
@@ -76,15 +76,15 @@ report::Frame narrowed(const report::Frame& whole, const Ranks& ranks) {
 
 }  // namespace
 
-std::vector<report::Frame> merge_frames(std::vector<report::Frame> frames) {
-  std::vector<report::Frame> merged;
-  for (report::Frame& frame : frames) {
+std::vector<monitoring::Frame> merge_frames(std::vector<monitoring::Frame> frames) {
+  std::vector<monitoring::Frame> merged;
+  for (monitoring::Frame& frame : frames) {
     if (merged.empty() || merged.back().began != frame.began ||
         merged.back().seconds > frame.seconds) {
       merged.push_back(std::move(frame));
       continue;
     }
-    report::Frame& last = merged.back();
+    monitoring::Frame& last = merged.back();
     last.seconds = frame.seconds;
     last.status = std::move(frame.status);
     std::ranges::move(frame.points, std::back_inserter(last.points));
@@ -95,11 +95,12 @@ std::vector<report::Frame> merge_frames(std::vector<report::Frame> frames) {
   return merged;
 }
 
-bool lacks_batching(const report::Json& status) {
-  return report::text(status, "phase") == "starting" && report::field(status, "batching").is_null();
+bool lacks_batching(const monitoring::Json& status) {
+  return monitoring::text(status, "phase") == "starting" &&
+         monitoring::field(status, "batching").is_null();
 }
 
-void FrameLog::add(const report::Frame& frame) {
+void FrameLog::add(const monitoring::Frame& frame) {
   if (!frames_.empty()) frames_.back().status = nullptr;
   if (frames_.size() == kLoggedFrames) frames_.pop_front();
   frames_.push_back(ItemRoom().take(frame));
@@ -107,24 +108,26 @@ void FrameLog::add(const report::Frame& frame) {
   ++count_;
 }
 
-report::Json FrameLog::answer(const report::Json& question,
-                              std::chrono::steady_clock::time_point now) {
-  const std::uint64_t known =
-      report::whole_number(question, "log") == id_ ? report::whole_number(question, "count") : 0;
+monitoring::Json FrameLog::answer(const monitoring::Json& question,
+                                  std::chrono::steady_clock::time_point now) {
+  const std::uint64_t known = monitoring::whole_number(question, "log") == id_
+                                  ? monitoring::whole_number(question, "count")
+                                  : 0;
   const std::size_t missing = std::min(count_ - std::min(known, count_), frames_.size());
-  std::vector<report::Json> frames;
-  ItemRoom room = room_for(report::whole_number(question, "bytes_per_second"));
-  const report::Json& only = report::field(question, "only");
-  const Ranks ranks{report::whole_number(only, "first"), report::whole_number(only, "count")};
+  std::vector<monitoring::Json> frames;
+  ItemRoom room = room_for(monitoring::whole_number(question, "bytes_per_second"));
+  const monitoring::Json& only = monitoring::field(question, "only");
+  const Ranks ranks{monitoring::whole_number(only, "first"),
+                    monitoring::whole_number(only, "count")};
   std::size_t workers = 0;
   for (std::size_t age = 0; age < missing; ++age) {
-    const report::Frame& logged = frames_[frames_.size() - 1 - age];
-    report::Frame wanted = only.is_object() ? narrowed(logged, ranks) : logged;
-    report::Frame part = room.take(wanted);
+    const monitoring::Frame& logged = frames_[frames_.size() - 1 - age];
+    monitoring::Frame wanted = only.is_object() ? narrowed(logged, ranks) : logged;
+    monitoring::Frame part = room.take(wanted);
     if (age > 0 && part.points.empty() && part.spans.empty() && part.barriers.empty()) continue;
     part.status = std::move(wanted.status);
-    workers += report::list(part.status, "workers").size();
-    frames.push_back(report::to_json(part));
+    workers += monitoring::list(part.status, "workers").size();
+    frames.push_back(monitoring::to_json(part));
   }
   std::ranges::reverse(frames);
   const auto bytes = static_cast<double>(kBytesPerItem * room.taken() + kBytesPerWorker * workers);
@@ -135,22 +138,23 @@ report::Json FrameLog::answer(const report::Json& question,
   return {{"log", id_}, {"count", count_}, {"pause", pause}, {"frames", std::move(frames)}};
 }
 
-report::Json FrameReader::question(std::uint64_t bytes_per_second,
-                                   std::optional<Ranks> only) const {
-  report::Json json = {{"log", log_}, {"count", count_}, {"bytes_per_second", bytes_per_second}};
+monitoring::Json FrameReader::question(std::uint64_t bytes_per_second,
+                                       std::optional<Ranks> only) const {
+  monitoring::Json json = {
+      {"log", log_}, {"count", count_}, {"bytes_per_second", bytes_per_second}};
   if (only) json["only"] = {{"first", only->first}, {"count", only->count}};
   return json;
 }
 
-FrameReader::News FrameReader::read(const report::Json& answer) {
-  if (!report::field(answer, "frames").is_array()) return {};  // The host no longer leads.
+FrameReader::News FrameReader::read(const monitoring::Json& answer) {
+  if (!monitoring::field(answer, "frames").is_array()) return {};  // The host no longer leads.
   const bool continues = log_ != 0 || known_.began == 0;
-  log_ = report::whole_number(answer, "log");
-  count_ = report::whole_number(answer, "count");
-  News news{.pause = from_seconds(std::clamp(report::number(answer, "pause").value_or(0), 0.0,
+  log_ = monitoring::whole_number(answer, "log");
+  count_ = monitoring::whole_number(answer, "count");
+  News news{.pause = from_seconds(std::clamp(monitoring::number(answer, "pause").value_or(0), 0.0,
                                              kLongestPauseSeconds))};
-  for (const report::Json& json : report::list(answer, "frames")) {
-    auto frame = report::frame_of(json);
+  for (const monitoring::Json& json : monitoring::list(answer, "frames")) {
+    auto frame = monitoring::frame_of(json);
     if (!frame) continue;
     const bool is_known =
         frame->began == known_.began ? frame->seconds <= known_.seconds : frame->began == 0;
@@ -158,7 +162,7 @@ FrameReader::News FrameReader::read(const report::Json& answer) {
   }
   if (news.frames.empty()) return news;
   if (known_.status.is_null()) known_.status = news.frames.back().status;
-  for (report::Frame& frame : news.frames) {
+  for (monitoring::Frame& frame : news.frames) {
     if (frame.status.is_null()) frame.status = known_.status;
   }
   known_.status = news.frames.back().status;

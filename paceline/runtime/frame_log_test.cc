@@ -10,12 +10,12 @@ namespace frame_log_test {
 
 using ::testing::ElementsAre;
 
-report::Frame frame_at(double seconds, std::size_t spans = 0) {
+monitoring::Frame frame_at(double seconds, std::size_t spans = 0) {
   return {.began = 1e9,
           .seconds = seconds,
           .status = {{"seconds", seconds}},
           .points = {{"loss", 1, seconds, 2}},
-          .spans = std::vector(spans, report::Span{.begin = seconds, .end = seconds})};
+          .spans = std::vector(spans, monitoring::Span{.begin = seconds, .end = seconds})};
 }
 
 FrameReader::News news_from(FrameLog& log, FrameReader& reader) {
@@ -24,7 +24,7 @@ FrameReader::News news_from(FrameLog& log, FrameReader& reader) {
 
 std::vector<double> losses_in(const FrameReader::News& news) {
   std::vector<double> seconds;
-  for (const report::Frame& frame : news.frames) seconds.push_back(frame.points.at(0).seconds);
+  for (const monitoring::Frame& frame : news.frames) seconds.push_back(frame.points.at(0).seconds);
   return seconds;
 }
 
@@ -61,7 +61,7 @@ TEST(FrameLog, AnAnswerIsBoundedAndManyReadersPauseLonger) {
 TEST(FrameLog, AHostOfALargeRunReadsOneStatusWithItsOwnWorkers) {
   FrameLog log(7);
   for (const double seconds : {1, 2, 3}) {
-    report::Frame frame = frame_at(seconds);
+    monitoring::Frame frame = frame_at(seconds);
     for (std::uint32_t rank = 0; rank < 128; ++rank) {
       frame.status["workers"].push_back({{"rank", rank}, {"state", rank == 0 ? "out" : "waiting"}});
       frame.spans.push_back({.worker = rank, .begin = seconds - 1, .end = seconds});
@@ -69,8 +69,8 @@ TEST(FrameLog, AHostOfALargeRunReadsOneStatusWithItsOwnWorkers) {
     log.add(frame);
   }
   FrameReader reader;
-  const report::Json answer = log.answer(reader.question(0, Ranks{40, 2}), {});
-  const std::vector<report::Frame> frames = merge_frames(reader.read(answer).frames);
+  const monitoring::Json answer = log.answer(reader.question(0, Ranks{40, 2}), {});
+  const std::vector<monitoring::Frame> frames = merge_frames(reader.read(answer).frames);
   ASSERT_EQ(frames.size(), 1U);
   EXPECT_EQ(frames[0].seconds, 3);
   EXPECT_EQ(frames[0].points.size(), 3U);

@@ -13,17 +13,17 @@ namespace paceline::runtime {
 // inherits the points of the frames that it replaces, but not their spans.
 class FrameOutbox {
  public:
-  void add(report::Frame frame);
+  void add(monitoring::Frame frame);
   // Returns the frame as Event::frame has it, or null if there is no new one.
   std::optional<std::string> take();
   std::uint64_t points_left_out() const { return points_left_out_; }
 
  private:
-  std::optional<report::Frame> frame_;
+  std::optional<monitoring::Frame> frame_;
   std::uint64_t points_left_out_ = 0;
 };
 
 // Reads what FrameOutbox::take() has returned.
-std::optional<report::Frame> parse_frame(std::string_view text);
+std::optional<monitoring::Frame> parse_frame(std::string_view text);
 
 }  // namespace paceline::runtime

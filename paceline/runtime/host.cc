@@ -34,8 +34,6 @@
 namespace paceline::runtime {
 namespace {
 
-namespace agent = core::agent;
-
 constexpr Duration kLookAround = std::chrono::milliseconds(200);
 constexpr Duration kOutdatedEvery = std::chrono::seconds(1);
 constexpr Duration kMinSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
@@ -43,15 +41,15 @@ constexpr Duration kLookAtLogs = std::chrono::seconds(10);
 constexpr Duration kPieceTimeout = std::chrono::seconds(60);      // for one piece of a checkpoint
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
 
-agent::Signalled input_of(os::StopSignal signal) {
+cluster::Signalled input_of(os::StopSignal signal) {
   if (signal == os::StopSignal::Interrupt) return {ExitCode::Interrupted, "Ctrl+C"};
   if (signal == os::StopSignal::Terminate) return {ExitCode::Terminated, "SIGTERM"};
   if (signal == os::StopSignal::Warning) return {ExitCode::Terminated, "SIGUSR1"};
   return {ExitCode::Terminated, "the terminal is gone (SIGHUP)"};
 }
 
-agent::Options options_of_agent(const HostOptions& host, const net::Identity& identity) {
-  agent::Options options = store::agent_options(host.config);
+cluster::Options options_of_agent(const HostOptions& host, const net::Identity& identity) {
+  cluster::Options options = store::agent_options(host.config);
   options.is_scheduled = host.is_scheduled;
   options.seed = draw_process_id();  // Hosts must not call their elections at the same time.
   options.secret = sha256_hex(identity.secret());
@@ -59,12 +57,12 @@ agent::Options options_of_agent(const HostOptions& host, const net::Identity& id
 }
 
 std::string process_list(const std::vector<Children::Listed>& children, std::int64_t epoch) {
-  auto list = report::Json::array();
+  auto list = monitoring::Json::array();
   for (const auto& [node, pid] : children) {
     list.push_back(
         {{"role", std::string(to_string(node.role))}, {"rank", node.index}, {"pid", pid}});
   }
-  return report::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
+  return monitoring::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
 }
 
 void sleep_unless_stopped(const std::stop_token& stop, Duration time) {
@@ -76,7 +74,7 @@ void sleep_unless_stopped(const std::stop_token& stop, Duration time) {
 // What the run's coordinators have reported last, on whichever host.
 struct Progress {
   std::shared_ptr<const core::RunStats> stats;
-  report::Frame frame;
+  monitoring::Frame frame;
   std::optional<double> setup_seconds;
   Time framed{};     // Arrival of `frame`.
   Duration pause{};  // Extra delay of the next frame, which spares a slow link.
@@ -114,33 +112,34 @@ class Host {
 
   Status announce();
   void turn();
-  void feed(const agent::Input& input);
+  void feed(const cluster::Input& input);
   void read_inbox();
   void take(Children::News news);
   void take(Fetcher::News news);
   void take(std::shared_ptr<const core::RunStats> stats);
-  void show(report::Frame frame);
-  std::optional<report::Outdated> judge_status() const;
+  void show(monitoring::Frame frame);
+  std::optional<monitoring::Outdated> judge_status() const;
   void watch_status();
   void follow_the_map();
   void write_map();
   Status write_access();
   void keep_house();
 
-  void carry_out(const agent::SendTo& send);
-  void carry_out(const agent::Route& route);
-  void carry_out(const agent::Spawn& spawn);
-  void carry_out(const agent::Kill& kill) { children_.kill(kill.child); }
-  void carry_out(const agent::Tell& tell);
-  void carry_out(const agent::Notify& notify) {
+  void carry_out(const cluster::SendTo& send);
+  void carry_out(const cluster::Route& route);
+  void carry_out(const cluster::Spawn& spawn);
+  void carry_out(const cluster::Kill& kill) { children_.kill(kill.child); }
+  void carry_out(const cluster::Tell& tell);
+  void carry_out(const cluster::Notify& notify) {
     // If a refusal stops the run before its first step, its reason is the only news.
-    const agent::ClusterMap& map = agent_.map();
-    if (map.stopping && map.stage == agent::Stage::New && refusals_.holds_reason_of_main()) return;
+    const cluster::ClusterMap& map = agent_.map();
+    if (map.stopping && map.stage == cluster::Stage::New && refusals_.holds_reason_of_main())
+      return;
     if (!refusals_.are_quoted_in(notify.text)) notice(notify.text, notify.topic);
   }
-  void carry_out(const agent::Reply& reply);
-  void carry_out(const agent::FetchCheckpoint& fetch);
-  void carry_out(const agent::Exit& exit) { exit_ = exit; }
+  void carry_out(const cluster::Reply& reply);
+  void carry_out(const cluster::FetchCheckpoint& fetch);
+  void carry_out(const cluster::Exit& exit) { exit_ = exit; }
 
   void end_children();
   void report_kills();
@@ -152,7 +151,7 @@ class Host {
   const Programs programs_;
   HostFiles files_;
   Children children_;
-  agent::Agent agent_;
+  cluster::Agent agent_;
   View view_;  // With the committed map.
   Progress progress_;
   Refusals refusals_;
@@ -165,7 +164,7 @@ class Host {
   bool is_map_written_ = true;
   Time map_due_{};  // Earliest time to write map.json again.
   Time signalled_ = -kSameSignal;
-  std::optional<agent::Exit> exit_;
+  std::optional<cluster::Exit> exit_;
   RequestHandler handler_;
   Fetcher fetcher_;
   CheckpointReceiver checkpoints_{checkpoint_places(), options_.config.run.checkpoints};
@@ -183,7 +182,7 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
       agent_(options_of_agent(options, port().identity()), membership_.admission.self,
              membership_.admission.map, now()),
       view_{membership_.admission.self,
-            std::make_shared<const agent::ClusterMap>(membership_.admission.map),
+            std::make_shared<const cluster::ClusterMap>(membership_.admission.map),
             membership_.admission.map.leader, membership_.admission.addresses},
       handler_(handler_options(), view_),
       fetcher_(port().identity(),
@@ -195,12 +194,12 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
 
 RequestHandler::Options Host::handler_options() {
   const Admission& admission = membership_.admission;
-  const auto ask = [this](agent::Request request, RequestHandler::OnReply on_reply) {
+  const auto ask = [this](cluster::Request request, RequestHandler::OnReply on_reply) {
     port().inbox().post([this, request = std::move(request), on_reply = std::move(on_reply)] {
       if (exit_)
         return on_reply({.error = Error{Code::Refused, "this machine's part in the run is over"}});
       asked_[++requests_] = on_reply;
-      feed(agent::Asked{requests_, request});
+      feed(cluster::Asked{requests_, request});
     });
   };
   return {.welcome = {admission.run, admission.config, admission.job_id, admission.secret, {}},
@@ -228,7 +227,7 @@ HostResult Host::run() {
   }
   files_.write_soon("map.json", view_.map_json().dump(1) + "\n");
   fetcher_.see(view_, progress_.frame);
-  feed(agent::Tick{});
+  feed(cluster::Tick{});
   while (!exit_) turn();
   write_map();
   end_children();
@@ -249,26 +248,26 @@ void Host::turn() {
   read_inbox();
   std::vector<Children::News> news = children_.collect();
   for (Children::News& each : news) take(std::move(each));
-  if (now() >= agent_.next_tick()) feed(agent::Tick{});
+  if (now() >= agent_.next_tick()) feed(cluster::Tick{});
   if (!news.empty() || now() - looked_around_ >= kLookAround) keep_house();
 }
 
-void Host::feed(const agent::Input& input) {
+void Host::feed(const cluster::Input& input) {
   if (exit_) return;
   if (const Duration slept = os::time_slept() - slept_; slept > kMinSleep) {
     slept_ += slept;
     agent_.slept(now(), slept);
   }
-  const agent::Outputs outputs = agent_.step(now(), input);
+  const cluster::Outputs outputs = agent_.step(now(), input);
   follow_the_map();  // The files are up to date before anybody gets an answer.
-  for (const agent::Output& output : outputs) {
+  for (const cluster::Output& output : outputs) {
     std::visit([this](const auto& each) { carry_out(each); }, output);
   }
 }
 
 void Host::read_inbox() {
   for (Inbox::Mail& mail : port().inbox().take()) {
-    if (const auto* input = std::get_if<agent::Input>(&mail)) feed(*input);
+    if (const auto* input = std::get_if<cluster::Input>(&mail)) feed(*input);
     if (auto* question = std::get_if<Question>(&mail)) handler_.take(std::move(*question));
     if (const auto* said = std::get_if<Notice>(&mail)) notice(said->text);
     if (const auto* task = std::get_if<Inbox::Task>(&mail)) (*task)();
@@ -276,17 +275,17 @@ void Host::read_inbox() {
 }
 
 void Host::take(Children::News news) {
-  if (const auto* ended = std::get_if<agent::ChildEnded>(&news.what)) {
+  if (const auto* ended = std::get_if<cluster::ChildEnded>(&news.what)) {
     detail(news.node, cat("has ended: ", ended->cause));
     return feed(*ended);
   }
   const Event& event = std::get<Event>(news.what);
   // What a deposed coordinator still reports must not hide the news of its successor.
   const bool is_current = view_.map->leader == view_.self;
-  if (const auto* said = std::get_if<agent::Event>(&event)) {
-    if (const auto* stats = std::get_if<agent::Stats>(said); stats && is_current)
+  if (const auto* said = std::get_if<cluster::Event>(&event)) {
+    if (const auto* stats = std::get_if<cluster::Stats>(said); stats && is_current)
       take(stats->stats);
-    feed(agent::ChildSaid{news.child, *said});
+    feed(cluster::ChildSaid{news.child, *said});
   } else if (const auto* made = std::get_if<NewFrame>(&event)) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
@@ -296,14 +295,14 @@ void Host::take(Children::News news) {
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);
-    feed(agent::ChildSaid{news.child, agent::ScriptRefused{}});
+    feed(cluster::ChildSaid{news.child, cluster::ScriptRefused{}});
   } else if (const auto* saved = std::get_if<store::SavedFiles>(&event)) {
     const bool is_new = !files_.has_model() && !saved->model.empty();
     files_.note(*saved);
     const auto run =
         saved->elsewhere.empty() ? files_.folder() : store::RunFolder{saved->elsewhere};
-    const agent::ModelSaved model{saved->is_complete, store::absolute_path(run.checkpoints())};
-    if (is_new) feed(agent::ChildSaid{news.child, model});
+    const cluster::ModelSaved model{saved->is_complete, store::absolute_path(run.checkpoints())};
+    if (is_new) feed(cluster::ChildSaid{news.child, model});
   }
 }
 
@@ -311,15 +310,15 @@ void Host::take(Fetcher::News news) {
   if (view_.map->leader == view_.self) return;
   if (!news.history.is_null() && options_.on_history) {
     options_.on_history(news.history);
-    const report::Json& newest = report::field(news.history, "newest_frame");
-    progress_.frame.began = report::number(newest, "began").value_or(0);
-    progress_.frame.seconds = report::number(newest, "seconds").value_or(0);
+    const monitoring::Json& newest = monitoring::field(news.history, "newest_frame");
+    progress_.frame.began = monitoring::number(newest, "began").value_or(0);
+    progress_.frame.seconds = monitoring::number(newest, "seconds").value_or(0);
   }
   if (news.stats)
     take(std::make_shared<const core::RunStats>(in_own_time(std::move(*news.stats), now())));
-  const report::Frame known{progress_.frame.began, progress_.frame.seconds};
-  std::vector<report::Frame> fresh;
-  for (report::Frame& frame : news.frames) {
+  const monitoring::Frame known{progress_.frame.began, progress_.frame.seconds};
+  std::vector<monitoring::Frame> fresh;
+  for (monitoring::Frame& frame : news.frames) {
     // The history has the curves up to its newest frame.
     const bool is_old =
         frame.began == known.began ? frame.seconds <= known.seconds : frame.began == 0;
@@ -329,7 +328,7 @@ void Host::take(Fetcher::News news) {
       fresh.push_back({frame.began, frame.seconds, std::move(frame.status)});
     }
   }
-  for (report::Frame& frame : merge_frames(std::move(fresh))) show(std::move(frame));
+  for (monitoring::Frame& frame : merge_frames(std::move(fresh))) show(std::move(frame));
   if (news.frames.empty()) return;
   progress_.pause = news.delay;
   if (options_.on_pause) options_.on_pause(news.delay);
@@ -343,7 +342,7 @@ void Host::take(std::shared_ptr<const core::RunStats> stats) {
   handler_.see(std::move(stats));
 }
 
-void Host::show(report::Frame frame) {
+void Host::show(monitoring::Frame frame) {
   progress_.frame = {frame.began, frame.seconds, view_.with_hosts(frame.status)};
   progress_.framed = now();
   progress_.pause = {};
@@ -354,15 +353,15 @@ void Host::show(report::Frame frame) {
 }
 
 // A coordinator without a lease still makes frames, so their age alone does not tell.
-std::optional<report::Outdated> Host::judge_status() const {
+std::optional<monitoring::Outdated> Host::judge_status() const {
   if (view_.map->ended) return std::nullopt;
   const double since = view_.outdated ? view_.outdated->since : progress_.frame.seconds;
   const double age = to_seconds(now() - progress_.framed);
   if (!agent_.has_majority()) return view_.describe_wait(since, age);
-  const std::string phase = report::text(progress_.frame.status, "phase");
+  const std::string phase = monitoring::text(progress_.frame.status, "phase");
   const bool expects_frames = !phase.empty() && phase != "starting" && phase != "done";
-  const bool is_silent = age > report::kMaxStatusSeconds + to_seconds(progress_.pause);
-  return expects_frames && is_silent ? std::optional(report::silence_since(since, age))
+  const bool is_silent = age > monitoring::kMaxStatusSeconds + to_seconds(progress_.pause);
+  return expects_frames && is_silent ? std::optional(monitoring::silence_since(since, age))
                                      : std::nullopt;
 }
 
@@ -370,14 +369,14 @@ std::optional<report::Outdated> Host::judge_status() const {
 void Host::watch_status() {
   const bool has_changed = view_.outage != agent_.outage();
   if (has_changed) view_.outage = agent_.outage();
-  std::optional<report::Outdated> outdated = judge_status();
+  std::optional<monitoring::Outdated> outdated = judge_status();
   if (!has_changed && outdated.has_value() == view_.outdated.has_value() &&
       (!outdated || now() - outdated_shown_ < kOutdatedEvery))
     return;
   view_.outdated = std::move(outdated);
   outdated_shown_ = now();
   handler_.see(view_);
-  const report::Frame& last = progress_.frame;
+  const monitoring::Frame& last = progress_.frame;
   if (view_.outdated && !last.status.is_null() && options_.on_frame)
     options_.on_frame({last.began, last.seconds, view_.complete(last.status)});
 }
@@ -390,10 +389,10 @@ void Host::follow_the_map() {
   if (!is_new && leader == view_.leader) return;
   const View before = view_;
   view_.leader = leader;
-  if (is_new) view_.map = std::make_shared<const agent::ClusterMap>(agent_.map());
+  if (is_new) view_.map = std::make_shared<const cluster::ClusterMap>(agent_.map());
   handler_.see(view_);
   if (!is_new) return;
-  const agent::ClusterMap& map = *view_.map;
+  const cluster::ClusterMap& map = *view_.map;
   fetcher_.see(view_, progress_.frame);
   is_map_written_ = false;
   write_map();
@@ -412,7 +411,7 @@ void Host::follow_the_map() {
 void Host::write_map() {
   constexpr std::size_t kHostsPerSecondOfPause = 16;
   if (is_map_written_ || (now() < map_due_ && !exit_)) return;
-  files_.write_soon("map.json", report::json_line(view_.map_json()) + "\n");
+  files_.write_soon("map.json", monitoring::json_line(view_.map_json()) + "\n");
   is_map_written_ = true;
   map_due_ = now() + std::chrono::seconds(view_.map->hosts.size() / kHostsPerSecondOfPause);
 }
@@ -484,17 +483,17 @@ void Host::keep_house() {
 
 // ---- outputs ----
 
-void Host::carry_out(const agent::SendTo& send) {
-  port().gateway().send(send.to, agent::encode(send.message));
+void Host::carry_out(const cluster::SendTo& send) {
+  port().gateway().send(send.to, cluster::encode(send.message));
 }
 
-void Host::carry_out(const agent::Route& route) {
+void Host::carry_out(const cluster::Route& route) {
   View view = view_;
   view.map = route.map;
   port().gateway().set_routes(view.routes());
 }
 
-void Host::carry_out(const agent::Spawn& spawn) {
+void Host::carry_out(const cluster::Spawn& spawn) {
   files_.restore();
   const Admission& admission = membership_.admission;
   const store::RunFolder folder = files_.folder();
@@ -507,7 +506,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
           .epoch = epoch(),
           .generation = spawn.generation,
           .local = spawn.local,
-          .has_servers = agent::holds_a_shard(*view_.map, view_.self),
+          .has_servers = cluster::holds_a_shard(*view_.map, view_.self),
           .is_main = spawn.is_main};
   job.is_open = membership_.is_open;
   job.all_workers = job.hosts = 0;
@@ -521,7 +520,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
     job.start.lease = with_sleep(job.start.lease);
     if (progress_.stats) job.before = *progress_.stats;
     if (!progress_.frame.status.is_null())
-      job.frame = report::json_line(report::to_json(progress_.frame));
+      job.frame = monitoring::json_line(monitoring::to_json(progress_.frame));
     job.names = view_.names();
   }
   // A script that has run out of memory reads its new limit from the status.
@@ -531,7 +530,7 @@ void Host::carry_out(const agent::Spawn& spawn) {
   children_.start(spawn.child, spawn.node, command, job);
 }
 
-void Host::carry_out(const agent::Tell& tell) {
+void Host::carry_out(const cluster::Tell& tell) {
   if (const auto* lease = std::get_if<core::LeaseRenewed>(&tell.command)) {
     children_.tell(tell.child, core::LeaseRenewed{with_sleep(lease->until)});
     return;
@@ -543,13 +542,13 @@ void Host::carry_out(const agent::Tell& tell) {
   children_.tell(tell.child, tell.command);
 }
 
-void Host::carry_out(const agent::Reply& reply) {
+void Host::carry_out(const cluster::Reply& reply) {
   if (const auto asked = asked_.extract(reply.id)) asked.mapped()(reply);
 }
 
 // The new thread stops an earlier fetch, and waits for it.
-void Host::carry_out(const agent::FetchCheckpoint& fetch) {
-  const agent::Host* const host = agent_.latest_map().find(fetch.from);
+void Host::carry_out(const cluster::FetchCheckpoint& fetch) {
+  const cluster::Host* const host = agent_.latest_map().find(fetch.from);
   const net::Credentials credentials{.identity = port().identity(),
                                      .peer_key = host != nullptr ? host->offer.key : ""};
   auto work = [this, fetch, credentials, address = view_.address_of(fetch.from),
@@ -561,13 +560,13 @@ void Host::carry_out(const agent::FetchCheckpoint& fetch) {
     };
     const CheckpointLink link{ask, [this] { return now(); },
                               std::bind_front(sleep_unless_stopped, stop)};
-    agent::CheckpointFetched fetched{fetch, checkpoints_.fetch(fetch, offered, link)};
-    if (!stop.stop_requested()) port().inbox().post(agent::Input(std::move(fetched)));
+    cluster::CheckpointFetched fetched{fetch, checkpoints_.fetch(fetch, offered, link)};
+    if (!stop.stop_requested()) port().inbox().post(cluster::Input(std::move(fetched)));
   };
   try {
     os::without_signals([&] { checkpoint_fetch_ = std::jthread(std::move(work)); });
   } catch (const std::system_error& error) {
-    port().inbox().post(agent::Input(agent::CheckpointFetched{
+    port().inbox().post(cluster::Input(cluster::CheckpointFetched{
         fetch, fail(Code::Unavailable, cat("cannot start a thread: ", error.what()))}));
   }
 }
@@ -596,7 +595,7 @@ void Host::end_children() {
 // Names the user's processes that are still there. A run that has ended well, or has failed before
 // its first step, leaves only processes whose work nobody needs.
 void Host::report_kills() {
-  const std::optional<agent::RunEnd>& stopping = view_.map->stopping;
+  const std::optional<cluster::RunEnd>& stopping = view_.map->stopping;
   const bool is_stopped =
       is_stop_request(exit_->exit_code) || (stopping && is_stop_request(stopping->exit_code));
   if (!options_.config.is_script() || !(is_stopped || exit_->is_script_cut_short)) return;
@@ -621,12 +620,12 @@ HostResult Host::result() {
   files_.restore();
   if (const std::string news = files_.watch(); !news.empty()) notice(news);
   const store::RunFolder folder = files_.folder();
-  const agent::Host* const self = view_.map->find(view_.self);
-  const bool has_left = self != nullptr && self->presence == agent::Presence::Leaving;
+  const cluster::Host* const self = view_.map->find(view_.self);
+  const bool has_left = self != nullptr && self->presence == cluster::Presence::Leaving;
   const bool has_led = exit_->has_led || (membership_.owner && !has_left);
   checkpoint_fetch_ = {};  // It writes into the same folder.
   // Only a complete run is certain to have saved a newer model than this host's workers had.
-  const std::optional<agent::RunEnd>& end = agent_.latest_map().ended;
+  const std::optional<cluster::RunEnd>& end = agent_.latest_map().ended;
   if (files_.has_model() || (end && end->exit_code == ExitCode::Ok)) {
     std::error_code error;
     std::filesystem::remove_all(folder.cached_model(), error);
@@ -643,7 +642,7 @@ HostResult Host::result() {
   files_.remove_access();
   if (exit_->revokes_final) files_.revoke_final();
   HostFiles::Found found = files_.look_for_the_model(exit_->why_no_model);
-  const agent::ClusterMap& map = *view_.map;
+  const cluster::ClusterMap& map = *view_.map;
   HostResult result{.stats = progress_.stats ? *progress_.stats : core::RunStats{},
                     .exit_code = exit_->exit_code,
                     .setup_seconds = progress_.setup_seconds,
@@ -673,7 +672,7 @@ HostResult Host::result() {
     }
   }
   result.refusals = refusals_.take_all();
-  result.remote_best = agent::best_model_elsewhere(agent_.map(), view_.self);
+  result.remote_best = cluster::best_model_elsewhere(agent_.map(), view_.self);
   if (found.is_result_deleted && !result.error) {
     result.error = {Code::Refused, "the saved model was deleted"};
     result.exit_code = ExitCode::Refused;

@@ -42,15 +42,15 @@ struct HostOptions {
   std::string paceline;
   NewRun run = {};
   std::optional<Admission> admission = {};  // If set, the host joins, and ignores `run`.
-  bool is_scheduled = false;                // See core::agent::Options.
+  bool is_scheduled = false;                // See cluster::Options.
   int supervisor = 0;  // Process of os::supervised() with which the host ends, or 0.
   std::chrono::steady_clock::time_point began;
   std::function<void(const std::string&, core::Topic)> on_notice;  // Shows a text to the user.
   std::function<void(const std::string&)> on_detail = {};  // Gets each start and end of a process.
   // Gets the frames of whichever host leads, so a follower needs no poller.
-  std::function<void(const report::Frame&)> on_frame = {};
+  std::function<void(const monitoring::Frame&)> on_frame = {};
   // A host that joins gets the run's history once, before its first frame.
-  std::function<void(const report::Json&)> on_history = {};
+  std::function<void(const monitoring::Json&)> on_history = {};
   // Gets the extra delay of a follower's next frame, which spares a slow link.
   std::function<void(Duration)> on_pause = {};
   // Says whether somebody has opened the dashboard or the metrics of this host.
@@ -69,10 +69,10 @@ struct HostResult {
   store::SavedFiles saved;              // The model on this host, or why there is none.
   store::RunFolder folder;              // Present place of the run's folder.
   std::uint32_t servers = 0;            // Number of servers at the end.
-  report::Json status = {};             // Status of the last frame.
+  monitoring::Json status = {};         // Status of the last frame.
   // This host led at the end, or is the first one and has not left. It writes the summary.
   bool has_led = false;
-  bool has_finished = false;                              // See core::agent::Exit.
+  bool has_finished = false;                              // See cluster::Exit.
   bool is_script_cut_short = false;                       // The same.
   std::string remote_model = {};                          // The same.
   bool is_cut_off = false;                                // The same.

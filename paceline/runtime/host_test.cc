@@ -35,12 +35,12 @@ std::string trains(const std::string& then) {
   core::RunStats stats;
   stats.phase = core::Phase::Training;
   stats.training = true;
-  return cat(send(core::agent::Listening{}),
-             send(core::agent::Stats{std::make_shared<core::RunStats>(stats)}),
+  return cat(send(cluster::Listening{}),
+             send(cluster::Stats{std::make_shared<core::RunStats>(stats)}),
              send(Notice{"training"}), then, "\n");
 }
 std::string await_stop() {
-  const std::size_t kind = core::agent::Command(core::StopRequested{}).index();
+  const std::size_t kind = cluster::Command(core::StopRequested{}).index();
   return cat("while read line; do case \"$line\" in '[0,[", kind, ",'*) break;; esac; done\n");
 }
 // Saves its model when it is told to stop.
@@ -63,7 +63,7 @@ class HostTest : public testing::Test {
     options_.folder = store::make_run_folder(options_.config, {}).value();
     options_.paceline = root_ / "paceline";
     options_.config.model.program = root_ / "worker";
-    server(send(core::agent::Listening{}) + "cat >/dev/null");
+    server(send(cluster::Listening{}) + "cat >/dev/null");
     worker("cat >/dev/null");
   }
   ~HostTest() override {
@@ -232,7 +232,7 @@ TEST_F(HostTest, AnEvaluatorThatDiedIsStartedAgain) {
   EXPECT_EQ(run.end(), 0);
   EXPECT_THAT(run.said, HasSubstr("evaluator is lost: exit code 7; restarting it"));
   const auto command = parse_command(store::read_file(root_ / "died").value());
-  const auto& died = std::get<core::ProcessDied>(std::get<core::agent::Command>(command.value()));
+  const auto& died = std::get<core::ProcessDied>(std::get<cluster::Command>(command.value()));
   EXPECT_EQ(died.node, kEvaluator);
   EXPECT_TRUE(died.returns);
 }

@@ -42,7 +42,7 @@ json packed(const T& value) {
   [[maybe_unused]] const auto add = [&](const auto& part) { out.push_back(packed(part)); };
   if constexpr (std::same_as<T, Duration>) {
     out = value.count();
-  } else if constexpr (std::same_as<T, core::agent::Stats>) {
+  } else if constexpr (std::same_as<T, cluster::Stats>) {
     out = packed(*value.stats);
   } else if constexpr (protocol::kIsOptional<T>) {
     if (value) add(*value);
@@ -74,7 +74,7 @@ T unpacked(const json& in) {
   };
   if constexpr (std::same_as<T, Duration>) {
     value = Duration{in.get<Duration::rep>()};
-  } else if constexpr (std::same_as<T, core::agent::Stats>) {
+  } else if constexpr (std::same_as<T, cluster::Stats>) {
     value.stats = std::make_shared<const core::RunStats>(unpacked<core::RunStats>(in));
   } else if constexpr (protocol::kIsOptional<T>) {
     if (!in.empty()) take(value.emplace());

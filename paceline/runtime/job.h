@@ -44,7 +44,7 @@ struct Job {
   bool is_open = false;           // Other hosts may join.
 
   // Only a coordinator gets the rest. A later one learns what the former one has reported last.
-  core::agent::CoordinatorStart start = {};
+  cluster::CoordinatorStart start = {};
   std::optional<core::RunStats> before = {};
   std::string frame = {};  // See NewFrame.
   HostNames names = {};
@@ -56,14 +56,14 @@ struct ShowOutput {
 };
 
 // The host sends commands after the job.
-using Command = std::variant<core::agent::Command, HostNames, ShowOutput>;
+using Command = std::variant<cluster::Command, HostNames, ShowOutput>;
 
 // A child sends events. Most are for the agent, and these are for its driver.
 struct ScriptProcess {
   int pid = 0;  // The process of a script's worker.
 };
 struct NewFrame {
-  std::string json;  // A report::Frame.
+  std::string json;  // A monitoring::Frame.
 };
 struct Notice {
   std::string text;         // For the user.
@@ -75,7 +75,7 @@ struct Refusal {
   std::string why;
 };
 using Event =
-    std::variant<core::agent::Event, ScriptProcess, NewFrame, Notice, store::SavedFiles, Refusal>;
+    std::variant<cluster::Event, ScriptProcess, NewFrame, Notice, store::SavedFiles, Refusal>;
 
 // These lines have no newline.
 std::string to_line(const Job& job);

@@ -30,16 +30,16 @@ Status allow_open_files(const store::RunSpec::Cluster& cluster) {
 
 // The map has the most likely address of the first host. A host that has joined through another one
 // keeps using that (Admission::addresses).
-Result<core::agent::Offer> first_offer(const HostOptions& options, const Port& port) {
+Result<cluster::Offer> first_offer(const HostOptions& options, const Port& port) {
   Result<std::string> address = port.addresses().front();
   if (!options.run.advertise.empty())
     address = advertised_address(options.run.advertise, port_of(port.address()));
   if (!address) return fail(address.error());
-  return core::agent::Offer{.name = machine_name(),
-                            .key = port.identity().fingerprint(),
-                            .address = std::move(*address),
-                            .workers = options.config.cluster.workers,
-                            .memory_bytes = os::free_memory()};
+  return cluster::Offer{.name = machine_name(),
+                        .key = port.identity().fingerprint(),
+                        .address = std::move(*address),
+                        .workers = options.config.cluster.workers,
+                        .memory_bytes = os::free_memory()};
 }
 
 Result<Membership> found_run(const HostOptions& options) {
@@ -58,9 +58,9 @@ Result<Membership> found_run(const HostOptions& options) {
   Admission admission{.run = options.folder.name(),
                       .config = store::to_toml(options.config),
                       .job_id = cat("run-", draw_process_id()),
-                      .map = core::agent::first_map(store::agent_options(options.config), *offer,
-                                                    *token, owner->fingerprint()),
-                      .self = core::agent::kFirstHost,
+                      .map = cluster::first_map(store::agent_options(options.config), *offer,
+                                                *token, owner->fingerprint()),
+                      .self = cluster::kFirstHost,
                       .script_sha256 = run.script_sha256,
                       .port = std::move(*port)};
   if (const Status drawn = os::draw_random(admission.secret); !drawn) return fail(drawn.error());

@@ -58,10 +58,10 @@ net::GatewayOptions Port::options_for(const std::string& address, Duration link_
               },
           .on_message =
               [this](HostId from, const std::string& bytes) {
-                auto message = core::agent::decode(bytes);
-                if (message) inbox_.post(core::agent::Heard{from, std::move(*message)});
+                auto message = cluster::decode(bytes);
+                if (message) inbox_.post(cluster::Heard{from, std::move(*message)});
               },
-          .on_traffic = [this](HostId from) { inbox_.post(core::agent::Traffic{from}); },
+          .on_traffic = [this](HostId from) { inbox_.post(cluster::Traffic{from}); },
           .on_warning = [this](const std::string& text) { inbox_.post(Notice{text}); },
           .link_timeout = link_timeout};
 }

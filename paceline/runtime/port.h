@@ -25,7 +25,7 @@ struct Question {
 class Inbox {
  public:
   using Task = std::function<void()>;
-  using Mail = std::variant<core::agent::Input, Question, Notice, Task>;
+  using Mail = std::variant<cluster::Input, Question, Notice, Task>;
 
   // A full inbox drops the mail. Agents repeat their messages, and callers have deadlines.
   void post(Mail mail) PACELINE_EXCLUDES(mutex_);

@@ -251,13 +251,12 @@ TEST(Job, ComesThroughAsItWas) {
 TEST(Job, CommandsAndEventsArrive) {
   const auto command =
       parse_command(to_line(Command(core::ProcessDied{server_node(2), 0, 9, "killed"})));
-  const auto& died = std::get<core::ProcessDied>(std::get<core::agent::Command>(command.value()));
+  const auto& died = std::get<core::ProcessDied>(std::get<cluster::Command>(command.value()));
   EXPECT_EQ(died.node, server_node(2));
   EXPECT_EQ(died.signal, 9);
   const Error error{Code::Refused, "port 1 is in use", "choose another", "--open"};
-  const auto event = parse_event(to_line(Event(core::agent::CannotStart{error})));
-  EXPECT_EQ(std::get<core::agent::CannotStart>(std::get<core::agent::Event>(event.value())).error,
-            error);
+  const auto event = parse_event(to_line(Event(cluster::CannotStart{error})));
+  EXPECT_EQ(std::get<cluster::CannotStart>(std::get<cluster::Event>(event.value())).error, error);
   for (const char* const line : {"[99]", "[-1]", "[0, [99]]", "[1]", "[]", "3"})
     EXPECT_FALSE(parse_event(line)) << line;
 }

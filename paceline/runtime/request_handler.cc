@@ -17,8 +17,7 @@
 namespace paceline::runtime {
 namespace {
 
-namespace agent = core::agent;
-using report::Json;
+using monitoring::Json;
 
 constexpr int kMaxWaiting = 256;
 constexpr std::size_t kMaxProbes = 64;
@@ -26,7 +25,7 @@ constexpr std::size_t kMaxLongPolls = 32;
 constexpr Duration kProbeTimeout = std::chrono::seconds(3);
 
 void reply(const Question& question, const Json& answer) {
-  question.answer(report::json_line(answer));
+  question.answer(monitoring::json_line(answer));
 }
 
 void say_busy(const Question& question) {
@@ -45,7 +44,7 @@ Result<std::string> draw_token() {
 RequestHandler::RequestHandler(Options options, View view)
     : options_(std::move(options)), view_(std::move(view)), frames_(draw_process_id()) {
   // A request may come before the first frame.
-  report::Observer idle({.config = options_.config, .run = options_.welcome.run});
+  monitoring::Observer idle({.config = options_.config, .run = options_.welcome.run});
   status_ = idle.frame({}, {}, view_.names().of_workers).status;
   write_status();
 }
@@ -76,7 +75,7 @@ void RequestHandler::see(View view) {
   });
 }
 
-void RequestHandler::see(report::Frame frame) {
+void RequestHandler::see(monitoring::Frame frame) {
   thread_.submit([this, frame = std::move(frame)]() mutable {
     status_ = frame.status;
     frame.status = view_.complete(status_);  // A watcher learns whom to ask if this host is lost.
@@ -92,13 +91,13 @@ void RequestHandler::see(std::shared_ptr<const core::RunStats> stats) {
 
 void RequestHandler::write_status() const {
   if (!options_.config.is_script()) return;
-  (void)store::write_file(options_.status, report::json_line(view_.complete(status_)));
+  (void)store::write_file(options_.status, monitoring::json_line(view_.complete(status_)));
 }
 
 void RequestHandler::answer(const Question& question) {
-  const agent::Host* const host = view_.map->find(question.caller.host);
+  const cluster::Host* const host = view_.map->find(question.caller.host);
   if (question.caller.kind == net::Caller::Kind::Host &&
-      (host == nullptr || host->presence == agent::Presence::Expelled)) {
+      (host == nullptr || host->presence == cluster::Presence::Expelled)) {
     return reply(question, refusal({Code::Refused, "this machine is not part of the run"}));
   }
   auto request = parse_request(question.text);
@@ -109,13 +108,13 @@ void RequestHandler::answer(const Question& question) {
 // ---- what everybody may ask ----
 
 void RequestHandler::answer(const Question& question, const AskHello& hello) {
-  question.answer(report::json_line({{"host", view_.self},
-                                     {"is_local", options_.is_local},
-                                     {"link_timeout", options_.config.cluster.lost_after},
-                                     {"protocol", protocol::kProtocolVersion},
-                                     {"script", options_.script_sha256},
-                                     {"run", options_.welcome.run},
-                                     {"config", options_.welcome.config}})
+  question.answer(monitoring::json_line({{"host", view_.self},
+                                         {"is_local", options_.is_local},
+                                         {"link_timeout", options_.config.cluster.lost_after},
+                                         {"protocol", protocol::kProtocolVersion},
+                                         {"script", options_.script_sha256},
+                                         {"run", options_.welcome.run},
+                                         {"config", options_.welcome.config}})
                       .append(hello.answer_padding, ' '));
 }
 
@@ -153,7 +152,7 @@ void RequestHandler::answer_long_polls() {
 // Answers the question and returns true, unless this host leads or has led the run to its end.
 bool RequestHandler::sends_elsewhere(const Question& question) {
   if (view_.outage && !view_.map->ended) {
-    reply(question, refusal(agent::refusal_during(*view_.outage)));
+    reply(question, refusal(cluster::refusal_during(*view_.outage)));
     return true;
   }
   const std::optional<HostId> leader = view_.map->ended ? view_.map->leader : view_.leader;
@@ -166,7 +165,7 @@ bool RequestHandler::sends_elsewhere(const Question& question) {
 
 // The end of a tunnel serves only callers on this machine.
 Json RequestHandler::redirect(HostId leader, const net::Caller& caller) const {
-  const agent::Host* const host = view_.map->find(leader);
+  const cluster::Host* const host = view_.map->find(leader);
   std::string address = view_.address_of(leader);
   if (host != nullptr && is_loopback(ip_of(address)) && !is_loopback(caller.address)) {
     address = host->offer.address;
@@ -204,9 +203,9 @@ Status RequestHandler::check(const AskJoin& join, const net::Caller& caller) con
     return fail(Code::InvalidArgument, cat("its script is not the run's ", config.model.name),
                 "copy the script from the machine on which the run was started");
   }
-  if (join.offer.workers == 0 || join.offer.workers > agent::kMaxWorkersOfHost) {
+  if (join.offer.workers == 0 || join.offer.workers > cluster::kMaxWorkersOfHost) {
     return fail(Code::InvalidArgument, cat("it brings ", join.offer.workers, " workers"),
-                cat("bring 1 to ", agent::kMaxWorkersOfHost));
+                cat("bring 1 to ", cluster::kMaxWorkersOfHost));
   }
   return {};
 }
@@ -266,8 +265,8 @@ void RequestHandler::answer(const Question& question, AskJoin join) {
     if (!offer.address.empty() && !net::probe(offer.address, offer.key, kProbeTimeout)) {
       welcome.unreachable = cat("at ", std::exchange(offer.address, {}));
     }
-    const agent::Admit request{offer, question.caller.token};
-    pass_on(question, request, [welcome](const agent::Reply& reply) mutable {
+    const cluster::Admit request{offer, question.caller.token};
+    pass_on(question, request, [welcome](const cluster::Reply& reply) mutable {
       if (reply.map) welcome.map = *reply.map;
       return to_json(welcome);
     });
@@ -281,32 +280,32 @@ void RequestHandler::answer(const Question& question, AskJoin join) {
 
 // ---- what the agent decides ----
 
-void RequestHandler::answer(const Question& question, agent::Request request) {
+void RequestHandler::answer(const Question& question, cluster::Request request) {
   if (question.caller.kind != net::Caller::Kind::Owner) {
     return reply(
         question,
         refusal({Code::Refused, "only the run's owner may do this",
                  "use owner.key from the run's folder on the machine that has started the run"}));
   }
-  pass_on(question, std::move(request), [](const agent::Reply& done) {
+  pass_on(question, std::move(request), [](const cluster::Reply& done) {
     return Json{{"token", done.map ? done.map->token : ""}};
   });
 }
 
 // The probes call this too, so it reads no member that changes.
-void RequestHandler::pass_on(const Question& question, agent::Request request,
-                             std::function<Json(const agent::Reply&)> on_success) {
-  const auto on_handler = [this, question, on_success](const agent::Reply& said) {
+void RequestHandler::pass_on(const Question& question, cluster::Request request,
+                             std::function<Json(const cluster::Reply&)> on_success) {
+  const auto on_handler = [this, question, on_success](const cluster::Reply& said) {
     if (said.error) return reply(question, refusal(*said.error));
     if (said.redirect.empty()) return reply(question, on_success(said));
     const auto& hosts = view_.map->hosts;
-    const auto leader = std::find_if(hosts.rbegin(), hosts.rend(), [&](const agent::Host& host) {
+    const auto leader = std::find_if(hosts.rbegin(), hosts.rend(), [&](const cluster::Host& host) {
       return host.offer.address == said.redirect;
     });
     reply(question, leader == hosts.rend() ? Json{{"redirect", said.redirect}}
                                            : redirect(leader->id, question.caller));
   };
-  options_.ask_agent(std::move(request), [this, on_handler](const agent::Reply& said) {
+  options_.ask_agent(std::move(request), [this, on_handler](const cluster::Reply& said) {
     thread_.submit([on_handler, said] { on_handler(said); });
   });
 }

@@ -26,7 +26,7 @@ namespace paceline::runtime {
 // Invariant: only a request that has come with the owner's key reaches the agent, except for Admit.
 class RequestHandler {
  public:
-  using OnReply = std::function<void(const core::agent::Reply&)>;
+  using OnReply = std::function<void(const cluster::Reply&)>;
   struct Options {
     Welcome welcome;  // Sent to each new host, with the map of its admission.
     store::RunSpec config;
@@ -36,7 +36,7 @@ class RequestHandler {
     CheckpointPlaces checkpoints = {};
     std::filesystem::path status;  // File from which this host's scripts read the status.
     // The handler's threads call these two. Any thread may call the OnReply.
-    std::function<void(core::agent::Request, OnReply)> ask_agent;
+    std::function<void(cluster::Request, OnReply)> ask_agent;
     std::function<void(const std::string&)> on_notice;
   };
   RequestHandler(Options options, View view);
@@ -46,7 +46,7 @@ class RequestHandler {
 
   void take(Question question);
   void see(View view);
-  void see(report::Frame frame);
+  void see(monitoring::Frame frame);
   void see(std::shared_ptr<const core::RunStats> stats);
 
  private:
@@ -57,15 +57,15 @@ class RequestHandler {
   void answer(const Question& question, const AskFrames& frames);
   void answer(const Question& question, const AskCheckpoint& piece);
   void answer(const Question& question, AskJoin join);
-  void answer(const Question& question, core::agent::Request request);
+  void answer(const Question& question, cluster::Request request);
   void answer_long_polls();
   bool sends_elsewhere(const Question& question);
-  report::Json redirect(HostId leader, const net::Caller& caller) const;
+  monitoring::Json redirect(HostId leader, const net::Caller& caller) const;
   Status check(const AskJoin& join, const net::Caller& caller) const;
   void warn_of_newer_checkpoint(const AskJoin& join) const;
   std::string address_to_try(const std::string& offered, const net::Caller& caller) const;
-  void pass_on(const Question& question, core::agent::Request request,
-               std::function<report::Json(const core::agent::Reply&)> on_success);
+  void pass_on(const Question& question, cluster::Request request,
+               std::function<monitoring::Json(const cluster::Reply&)> on_success);
   void write_status() const;
 
   const Options options_;
@@ -73,7 +73,7 @@ class RequestHandler {
   // Only the thread uses the members from here on.
   CheckpointSender checkpoints_{options_.checkpoints};
   View view_;
-  report::Json status_;
+  monitoring::Json status_;
   FrameLog frames_;
   // Questions that wait for the next frame or view. A coordinator makes two frames a second.
   std::vector<std::pair<Question, AskFrames>> long_polls_;

@@ -17,8 +17,7 @@
 namespace paceline::runtime {
 namespace request_handler_test {
 
-namespace agent = core::agent;
-using report::Json;
+using monitoring::Json;
 using ::testing::HasSubstr;
 
 constexpr Duration kLong = std::chrono::seconds(60);
@@ -26,7 +25,7 @@ const std::string kToken(32, 't');
 
 class TestHost {
  public:
-  agent::Offer offer() const {
+  cluster::Offer offer() const {
     return {.name = "box",
             .key = port_->identity().fingerprint(),
             .address = port_->address(),
@@ -35,14 +34,14 @@ class TestHost {
   net::JoinToken invitation() const { return {port_->address(), kToken}; }
 
   void open(const View& view, store::Trust trust = store::Trust::All) {
-    const auto ask = [this, map = *view.map](agent::Request request,
+    const auto ask = [this, map = *view.map](cluster::Request request,
                                              const RequestHandler::OnReply& on_reply) {
-      auto next = std::make_shared<agent::ClusterMap>(map);
-      if (const auto* admit = std::get_if<agent::Admit>(&request)) {
+      auto next = std::make_shared<cluster::ClusterMap>(map);
+      if (const auto* admit = std::get_if<cluster::Admit>(&request)) {
         next->hosts.push_back({.id = next->next_host++, .offer = admit->offer, .first_worker = 4});
         next->hosts.back().offer.workers += forged_workers;
       }
-      if (std::holds_alternative<agent::Remove>(request)) next->token = "new";
+      if (std::holds_alternative<cluster::Remove>(request)) next->token = "new";
       ++asked;
       on_reply({.map = next});
     };
@@ -84,9 +83,10 @@ class TestHost {
 class RequestHandlerTest : public ::testing::Test {
  protected:
   RequestHandlerTest() {
-    agent::ClusterMap map = agent::first_map({}, leader_->offer(), kToken, owner_.fingerprint());
+    cluster::ClusterMap map =
+        cluster::first_map({}, leader_->offer(), kToken, owner_.fingerprint());
     map.hosts.push_back({.id = map.next_host++, .offer = follower_.offer(), .first_worker = 2});
-    map_ = std::make_shared<const agent::ClusterMap>(map);
+    map_ = std::make_shared<const cluster::ClusterMap>(map);
     leader_->open({0, map_, 0});
     follower_.open({1, map_, 0});
   }
@@ -94,7 +94,7 @@ class RequestHandlerTest : public ::testing::Test {
   const net::Identity owner_ = net::Identity::draw().value();
   std::optional<TestHost> leader_{std::in_place};
   TestHost follower_;
-  std::shared_ptr<const agent::ClusterMap> map_;
+  std::shared_ptr<const cluster::ClusterMap> map_;
 };
 
 TEST_F(RequestHandlerTest, AHostJoinsThroughAFollowerAndTheLeaderTriesItsAddress) {
@@ -104,7 +104,7 @@ TEST_F(RequestHandlerTest, AHostJoinsThroughAFollowerAndTheLeaderTriesItsAddress
   EXPECT_EQ(follower_.asked, 0);
   EXPECT_EQ(admission->run, "a-run");
   EXPECT_EQ(admission->notice, "");
-  const agent::Offer& offer = admission->map.find(admission->self)->offer;
+  const cluster::Offer& offer = admission->map.find(admission->self)->offer;
   EXPECT_EQ(offer.address, admission->port->address());
   EXPECT_EQ(ip_of(offer.address), "127.0.0.1") << "the run is on the loopback";
   EXPECT_GT(offer.bytes_per_second, 0U);
@@ -142,7 +142,7 @@ TEST_F(RequestHandlerTest, AHostRefusesMoreWorkersThanItHasOffered) {
 
 TEST_F(RequestHandlerTest, AHostMustProveTheKeyThatItNames) {
   const net::Identity own = net::Identity::draw().value();
-  const agent::Offer offer{.key = own.fingerprint(), .workers = 1};
+  const cluster::Offer offer{.key = own.fingerprint(), .workers = 1};
   const auto is_admitted = [&](const std::string& signature) {
     const AskJoin join{protocol::kProtocolVersion, "abc", offer, signature};
     return ask_host(leader_->invitation().address, {kToken}, join, kLong).has_value();
@@ -159,9 +159,9 @@ TEST_F(RequestHandlerTest, AHostMustProveTheKeyThatItNames) {
 TEST_F(RequestHandlerTest, OnlyACallerFromInsideMakesTheLeaderDialAPrivateAddress) {
   const auto port = Port::open({"127.0.0.1:0"}).value();
   const auto is_dialled = [&](TestHost& leader, const std::string& caller, const std::string& ip) {
-    const agent::Offer offer{.key = port->identity().fingerprint(),
-                             .address = tcp_address(ip, port_of(port->address())),
-                             .workers = 1};
+    const cluster::Offer offer{.key = port->identity().fingerprint(),
+                               .address = tcp_address(ip, port_of(port->address())),
+                               .workers = 1};
     const AskJoin join{protocol::kProtocolVersion, "abc", offer,
                        port->identity().sign(text_to_sign(offer, kToken))};
     const auto answer = std::make_shared<std::promise<std::string>>();
@@ -189,7 +189,7 @@ TEST_F(RequestHandlerTest, OnlyACallerFromInsideMakesTheLeaderDialAPrivateAddres
 TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {
   const std::string address = leader_->invitation().address;
   for (const Request& request :
-       std::vector<Request>{agent::StopRun{}, core::SaveNow{}, agent::Remove{"box"}}) {
+       std::vector<Request>{cluster::StopRun{}, core::SaveNow{}, cluster::Remove{"box"}}) {
     const auto answer = ask_host(address, {kToken}, request, kLong);
     ASSERT_FALSE(answer);
     EXPECT_EQ(answer.error().code, Code::Refused);
@@ -197,12 +197,12 @@ TEST_F(RequestHandlerTest, OnlyTheOwnerReachesTheAgent) {
   EXPECT_FALSE(ask_as_owner({address, net::Identity::draw().value()}, stop_request()));
   EXPECT_EQ(leader_->asked, 0);
   EXPECT_TRUE(ask_as_owner({address, owner_}, stop_request()));
-  EXPECT_EQ(ask_as_owner({address, owner_}, core::agent::Remove{"box"}).value(), "new");
+  EXPECT_EQ(ask_as_owner({address, owner_}, cluster::Remove{"box"}).value(), "new");
 }
 
 TEST_F(RequestHandlerTest, AFollowerGivesTheLeadersStatusOrElseItsOwn) {
-  leader_->handler->see(report::Frame{.status = {{"phase", "training"}, {"step", 7}}});
-  follower_.handler->see(report::Frame{.status = {{"phase", "training"}, {"step", 5}}});
+  leader_->handler->see(monitoring::Frame{.status = {{"phase", "training"}, {"step", 7}}});
+  follower_.handler->see(monitoring::Frame{.status = {{"phase", "training"}, {"step", 5}}});
   Json status = ask_for_status(follower_.invitation()).value();
   EXPECT_EQ(status["step"], 7);
   EXPECT_EQ(status["hosts"][0]["leader"], true);
@@ -236,7 +236,8 @@ TEST_F(RequestHandlerTest, ALongPollWaitsForTheNextFrameOnlyWhileTheBatchingIsMi
   const Question poll{.text = R"({"ask": "frames", "awaits_batching": true})",
                       .answer = [&](std::string text) { answers.push_back(std::move(text)); }};
   leader_->handler->take(poll);
-  leader_->handler->see(report::Frame{.status = {{"phase", "starting"}, {"batching", "known"}}});
+  leader_->handler->see(
+      monitoring::Frame{.status = {{"phase", "starting"}, {"batching", "known"}}});
   leader_->handler->take(poll);
   ASSERT_TRUE(ask_for_status(leader_->invitation()));  // The handler has served all earlier calls.
   leader_.reset();

@@ -13,10 +13,10 @@
 namespace paceline::runtime {
 namespace {
 
-using report::field;
-using report::Json;
-using report::text;
-using report::whole_number;
+using monitoring::field;
+using monitoring::Json;
+using monitoring::text;
+using monitoring::whole_number;
 
 constexpr JsonLimits kRequestJson{.bytes = 1U << 20U, .depth = 4, .keys = 24, .values = 64};
 constexpr std::size_t kMaxName = 64;      // bytes
@@ -24,7 +24,7 @@ constexpr std::size_t kMaxAddress = 262;  // bytes
 constexpr std::size_t kMaxSentence = 1024;
 
 std::string short_text(const Json& object, const char* name, std::size_t bytes = kMaxName) {
-  return report::valid_text(printable(text(object, name)), bytes);
+  return monitoring::valid_text(printable(text(object, name)), bytes);
 }
 
 // Returns nothing unless the whole text is hexadecimal.
@@ -57,7 +57,7 @@ Json json_of(const AskCheckpoint& piece) {
           {"bytes", piece.bytes}};
 }
 Json json_of(const AskJoin& join) {
-  const core::agent::Offer& offer = join.offer;
+  const cluster::Offer& offer = join.offer;
   return {{"ask", "join"},
           {"protocol", join.protocol},
           {"script", join.script_sha256},
@@ -66,7 +66,7 @@ Json json_of(const AskJoin& join) {
           {"checkpoint_progress", join.checkpoint.progress},
           {"saved_weights", offer.checkpoint.weights},
           {"saved_optimizer", offer.checkpoint.optimizer},
-          {"best_loss", report::or_null(offer.checkpoint.best_loss)},
+          {"best_loss", monitoring::or_null(offer.checkpoint.best_loss)},
           {"name", offer.name},
           {"key", offer.key},
           {"address", offer.address},
@@ -76,10 +76,10 @@ Json json_of(const AskJoin& join) {
           {"round_trip_microseconds", offer.round_trip_microseconds},
           {"is_secondary", offer.is_secondary}};
 }
-Json json_of(const core::agent::StopRun& stop) { return {{"ask", "stop"}, {"who", stop.who}}; }
+Json json_of(const cluster::StopRun& stop) { return {{"ask", "stop"}, {"who", stop.who}}; }
 Json json_of(const core::SaveNow&) { return {{"ask", "save"}}; }
-Json json_of(const core::agent::Revoke&) { return {{"ask", "revoke"}}; }
-Json json_of(const core::agent::Remove& remove) {
+Json json_of(const cluster::Revoke&) { return {{"ask", "revoke"}}; }
+Json json_of(const cluster::Remove& remove) {
   return {{"ask", "remove"}, {"machine", remove.machine}};
 }
 
@@ -95,7 +95,7 @@ Result<Request> parse_join(const Json& json) {
                          .is_secondary = field(json, "is_secondary") == true,
                          .checkpoint = {whole_number<std::uint64_t>(json, "saved_weights"),
                                         whole_number<std::uint64_t>(json, "saved_optimizer"),
-                                        report::number(json, "best_loss")},
+                                        monitoring::number(json, "best_loss")},
                          .round_trip_microseconds =
                              whole_number<std::uint32_t>(json, "round_trip_microseconds")},
                .signature = short_text(json, "signature", kMaxSentence),
@@ -122,17 +122,17 @@ std::optional<net::Address> parse_tcp(std::string_view address) {
 
 }  // namespace
 
-std::string text_to_sign(const core::agent::Offer& offer, const std::string& token) {
+std::string text_to_sign(const cluster::Offer& offer, const std::string& token) {
   return cat("paceline join ", offer.address, "/", token);
 }
 
 std::string to_text(const Request& request) {
-  return report::json_line(std::visit([](const auto& each) { return json_of(each); }, request));
+  return monitoring::json_line(std::visit([](const auto& each) { return json_of(each); }, request));
 }
 
 Result<Request> parse_request(std::string_view text) {
   const Json json = parse_json_or_null(text, kRequestJson);
-  const std::string ask = report::text(json, "ask");
+  const std::string ask = monitoring::text(json, "ask");
   if (ask == "hello")
     return AskHello{0,
                     std::min(whole_number<std::size_t>(json, "answer_padding"), kMaxAnswerPadding)};
@@ -148,10 +148,10 @@ Result<Request> parse_request(std::string_view text) {
         whole_number<std::uint64_t>(json, "offset"), whole_number<std::size_t>(json, "bytes")};
   }
   if (ask == "join") return parse_join(json);
-  if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};
+  if (ask == "stop") return cluster::StopRun{short_text(json, "who")};
   if (ask == "save") return core::SaveNow{};
-  if (ask == "revoke") return core::agent::Revoke{};
-  if (ask == "remove") return core::agent::Remove{short_text(json, "machine", kMaxAddress)};
+  if (ask == "revoke") return cluster::Revoke{};
+  if (ask == "remove") return cluster::Remove{short_text(json, "machine", kMaxAddress)};
   return fail(Code::InvalidArgument, "the run does not understand the request",
               "install the same version of Paceline on both machines");
 }
@@ -169,7 +169,7 @@ Json refusal(const Error& error) {
 Result<Json> parse_answer(std::string_view text) {
   Json json = parse_json_or_null(text, kPeerJson);
   if (!json.is_object() ||
-      (json.contains("redirect") && port_of(report::text(json, "redirect")) == 0)) {
+      (json.contains("redirect") && port_of(monitoring::text(json, "redirect")) == 0)) {
     return fail(Code::Corruption, "the run's answer is invalid",
                 "install the same version of Paceline on both machines");
   }
@@ -177,26 +177,25 @@ Result<Json> parse_answer(std::string_view text) {
   const Json& error = json["refusal"];
   Code code = Code::InvalidArgument;
   for (const Code each : {Code::Unavailable, Code::Refused}) {
-    if (report::text(error, "code") == to_string(each)) code = each;
+    if (monitoring::text(error, "code") == to_string(each)) code = each;
   }
   return fail(code, short_text(error, "what", kMaxSentence), short_text(error, "fix", kMaxSentence),
               short_text(error, "where"));
 }
 
 Json to_json(const Welcome& welcome) {
-  return {
-      {"run", welcome.run},
-      {"config", welcome.config},
-      {"job", welcome.job_id},
-      {"secret", protocol::secret_hex(welcome.secret)},
-      {"map", boost::algorithm::hex_lower(core::agent::encode(core::agent::Latest{welcome.map}))},
-      {"unreachable", welcome.unreachable}};
+  return {{"run", welcome.run},
+          {"config", welcome.config},
+          {"job", welcome.job_id},
+          {"secret", protocol::secret_hex(welcome.secret)},
+          {"map", boost::algorithm::hex_lower(cluster::encode(cluster::Latest{welcome.map}))},
+          {"unreachable", welcome.unreachable}};
 }
 
 Result<Welcome> parse_welcome(const Json& answer) {
   const auto secret = protocol::parse_secret(text(answer, "secret"));
-  const auto message = core::agent::decode(bytes_of_hex(text(answer, "map")));
-  const auto* committed = message ? std::get_if<core::agent::Latest>(&*message) : nullptr;
+  const auto message = cluster::decode(bytes_of_hex(text(answer, "map")));
+  const auto* committed = message ? std::get_if<cluster::Latest>(&*message) : nullptr;
   if (!secret || committed == nullptr) {
     return fail(Code::Corruption, "the run's welcome message is invalid",
                 "install the same version of Paceline on both machines");

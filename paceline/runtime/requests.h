@@ -24,8 +24,8 @@ struct AskHello {
 struct AskStatus {};
 struct AskHistory {};
 struct AskFrames {
-  report::Json question;    // From a FrameReader.
-  bool with_stats = false;  // A host that may lead needs the coordinator's statistics too.
+  monitoring::Json question;  // From a FrameReader.
+  bool with_stats = false;    // A host that may lead needs the coordinator's statistics too.
   // Asks for a long poll: while the status lacks the batching, the answer waits for the next frame.
   bool awaits_batching = false;
 };
@@ -46,17 +46,16 @@ struct AskJoin {
   std::uint32_t protocol = 0;
   std::string script_sha256;
   // An address without a host, ":7077", means the IP address from which the request comes.
-  core::agent::Offer offer;
+  cluster::Offer offer;
   std::string signature = {};  // Of text_to_sign(), with the offer's key.
   OwnCheckpoint checkpoint = {};
 };
 // Whoever sees a signature cannot use it with another address, or after the token has changed.
-std::string text_to_sign(const core::agent::Offer& offer, const std::string& token);
+std::string text_to_sign(const cluster::Offer& offer, const std::string& token);
 
 // Only the owner may ask for the last four.
-using Request =
-    std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskCheckpoint, AskJoin,
-                 core::agent::StopRun, core::SaveNow, core::agent::Remove, core::agent::Revoke>;
+using Request = std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskCheckpoint, AskJoin,
+                             cluster::StopRun, core::SaveNow, cluster::Remove, cluster::Revoke>;
 
 std::string to_text(const Request& request);
 // Names in the result are short and printable, and addresses are TCP addresses.
@@ -64,10 +63,10 @@ Result<Request> parse_request(std::string_view text);
 
 // ---- answers ----
 
-report::Json refusal(const Error& error);
+monitoring::Json refusal(const Error& error);
 // Returns the object, or the error of a refusal. An object with the key "redirect" names the
 // address of the leader.
-Result<report::Json> parse_answer(std::string_view text);
+Result<monitoring::Json> parse_answer(std::string_view text);
 
 // The leader answers AskJoin with this.
 struct Welcome {
@@ -75,11 +74,11 @@ struct Welcome {
   std::string config;
   std::string job_id;
   protocol::Secret secret{};
-  core::agent::ClusterMap map;
+  cluster::ClusterMap map;
   std::string unreachable = {};  // Why the leader has not reached the offered address.
 };
-report::Json to_json(const Welcome& welcome);
-Result<Welcome> parse_welcome(const report::Json& answer);
+monitoring::Json to_json(const Welcome& welcome);
+Result<Welcome> parse_welcome(const monitoring::Json& answer);
 
 // ---- addresses ----
 

@@ -46,14 +46,14 @@ int as_process(RunProcess&& process, const std::function<Result<int>(RunProcess&
   const Result<int> code = process.begin().and_then([&] { return body(process); });
   if (code) return *code;
   process.log(core::Level::Error, to_string(code.error()));
-  process.send(core::agent::CannotStart{code.error()});
+  process.send(cluster::CannotStart{code.error()});
   return to_int(exit_code_of(code.error()));
 }
 
 // Returns the checkpoint that the run goes on from, or null if the run starts from scratch.
 Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& process) {
   const store::RunSpec& config = process.config();
-  const core::agent::CoordinatorStart& start = process.job().start;
+  const cluster::CoordinatorStart& start = process.job().start;
   const store::RunFolder folder = process.folder();
   const bool resumes = !config.run.resume.empty() && !start.has_trained;
   // Without shards, a later coordinator needs the checkpoint in case all workers are lost too.
@@ -134,7 +134,7 @@ auto urgent_facts(const core::RunStats& stats) {
 }
 
 Event stats_event(const core::RunStats& stats) {
-  return core::agent::Stats{std::make_shared<const core::RunStats>(stats)};
+  return cluster::Stats{std::make_shared<const core::RunStats>(stats)};
 }
 
 // This wraps a coordinator. It tells the agent of each milestone before the driver carries out
@@ -144,7 +144,7 @@ template <typename Coordinator>
 struct Reporting {
   core::Leased<Coordinator>& leased;
   RunProcess& process;
-  report::Observer& observer;
+  monitoring::Observer& observer;
   std::function<void()> send_frame;
   const Coordinator& coordinator = leased.inner();
   std::string reason = coordinator.stats().lockstep.value_or(core::LockstepStats{}).reason;
@@ -185,12 +185,12 @@ struct Reporting {
   }
 };
 
-report::Observer::Options observer_options(const RunProcess& process) {
+monitoring::Observer::Options observer_options(const RunProcess& process) {
   const auto unix_time = std::chrono::system_clock::now().time_since_epoch();
   return {.config = process.config(),
           .run = process.job().run,
           .epoch = to_seconds(unix_time - process.now()),
-          .before = parse_frame(process.job().frame).value_or(report::Frame{})};
+          .before = parse_frame(process.job().frame).value_or(monitoring::Frame{})};
 }
 
 // `arguments` are those of the coordinator's constructor.
@@ -211,7 +211,7 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
                                    std::forward<Arguments>(arguments)...);
   const Coordinator& coordinator = leased.inner();
   if (auto ok = process.listen(); !ok) return fail(ok.error());
-  report::Observer observer(observer_options(process));
+  monitoring::Observer observer(observer_options(process));
   FrameOutbox frames;
   const auto make_frame = [&] {
     frames.add(observer.frame(process.now(), coordinator.stats(), process.names().of_workers));
@@ -254,7 +254,7 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
 
 Result<int> coordinate(RunProcess& process) {
   const store::RunSpec& config = process.config();
-  const core::agent::CoordinatorStart& start = process.job().start;
+  const cluster::CoordinatorStart& start = process.job().start;
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
   if (const auto& from = *checkpoint; from && start.term == 0)
@@ -262,42 +262,43 @@ Result<int> coordinate(RunProcess& process) {
   auto options = store::coordinator_options(config);
   if (start.has_trained) options.quorum = {.timeout = options.quorum.timeout};
   options.machines = start.machines;
-  options.history = core::agent::history_of(start, process.job().generation, std::move(*checkpoint),
-                                            process.job().before);
+  options.history = cluster::history_of(start, process.job().generation, std::move(*checkpoint),
+                                        process.job().before);
   if (config.is_lockstep()) {
-    core::lockstep::Options own{.workers = options.workers,
-                                .machines = options.machines,
-                                .seed = options.seed,
-                                .budget = options.samples,
-                                .merges = config.sync.merge,
-                                .forces_sharing = config.sync.force_sharing,
-                                .must_split = config.sync.split_batches == store::SplitBatches::On,
-                                .takes_over = config.sync.take_over,
-                                .is_exact = config.sync.exact,
-                                .compression = config.sync.compression_type(),
-                                .timeouts = options.timeouts,
-                                .quorum = options.quorum,
-                                .checkpoints = options.checkpoints,
-                                .history = std::move(options.history)};
+    lockstep::Options own{.workers = options.workers,
+                          .machines = options.machines,
+                          .seed = options.seed,
+                          .budget = options.samples,
+                          .merges = config.sync.merge,
+                          .forces_sharing = config.sync.force_sharing,
+                          .must_split = config.sync.split_batches == store::SplitBatches::On,
+                          .takes_over = config.sync.take_over,
+                          .is_exact = config.sync.exact,
+                          .compression = config.sync.compression_type(),
+                          .timeouts = options.timeouts,
+                          .quorum = options.quorum,
+                          .checkpoints = options.checkpoints,
+                          .history = std::move(options.history)};
     if (own.merges) own.compression = Compression::Sparse;
     const bool needs_encryption = config.cluster.trust == store::Trust::Owner &&
                                   config.sync.exchange == core::Transport::Auto;
     own.transport = needs_encryption ? core::Transport::Tls : config.sync.exchange;
-    return drive_coordinator<core::lockstep::Coordinator>(process, std::move(own), process.pool());
+    return drive_coordinator<lockstep::Coordinator>(process, std::move(own), process.pool());
   }
   auto policy = sync::make_policy(config.sync.policy);
   if (!policy) return fail(policy.error());
   if (start.servers > 0) options.servers = start.servers;
   options.history.best_loss = find_best_loss(process);
   options.initial_model = find_initial_model(process);
-  options.codes = &core::ps::coded::library();
+  options.codes = &parameter_server::coded::library();
   options.make_draft = [&process](std::size_t size) { return process.pool().draft(size); };
-  return drive_coordinator<core::ps::Coordinator>(process, std::move(options), std::move(*policy));
+  return drive_coordinator<parameter_server::Coordinator>(process, std::move(options),
+                                                          std::move(*policy));
 }
 
 // Wraps a worker, and shows messages and leases to a script's side.
 struct Watched {
-  core::ps::Worker& worker;
+  parameter_server::Worker& worker;
   const EmbeddedWorker* embedded;  // Null for a C++ worker.
   protocol::Lease known = {};
 
@@ -315,7 +316,7 @@ struct Watched {
 Result<int> aggregate(RunProcess& process) {
   process.make_driver({});
   if (auto ok = process.listen(); !ok) return fail(ok.error());
-  core::lockstep::Aggregator aggregator(process.pool());
+  lockstep::Aggregator aggregator(process.pool());
   return process.end(process.run(aggregator));
 }
 
@@ -323,19 +324,19 @@ Result<int> serve(RunProcess& process) {
   if (process.config().is_lockstep()) return aggregate(process);
   process.make_driver({});
   if (auto ok = process.listen(); !ok) return fail(ok.error());
-  core::ps::Server server({.index = process.self().index,
-                           .coordinator = process.address_of(kCoordinator),
-                           .address = process.address_of(process.self()),
-                           .process_id = draw_process_id(),
-                           .codes = &core::ps::coded::library(),
-                           .generation = process.job().generation},
-                          process.pool());
+  parameter_server::Server server({.index = process.self().index,
+                                   .coordinator = process.address_of(kCoordinator),
+                                   .address = process.address_of(process.self()),
+                                   .process_id = draw_process_id(),
+                                   .codes = &parameter_server::coded::library(),
+                                   .generation = process.job().generation},
+                                  process.pool());
   return process.end(process.run(server));
 }
 
-Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
+Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
                  const EmbeddedWorker* embedded = nullptr) {
-  const core::ps::TrainerInfo& info = trainer.info();
+  const parameter_server::TrainerInfo& info = trainer.info();
   if (const Status fits = process.check_memory(load_of(info, process.config())); !fits) {
     if (embedded != nullptr) embedded->on_end({ExitCode::Refused, to_string(fits.error())});
     return fail(fits.error());
@@ -344,14 +345,14 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
   // restores the optimizer's state too, so it is better than their weights.
   const bool repeats_exactly = !process.job().is_open && !process.config().is_script() &&
                                process.config().sync.policy == "bsp";
-  core::ps::OptimizerStart start = trainer.optimizer_start();
+  parameter_server::OptimizerStart start = trainer.optimizer_start();
   const std::size_t state_vectors =
       floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
   Effects effects{
       .trainer = &trainer, .optimizer = std::move(start.vectors), .save = process.model_cache()};
   process.make_driver(std::move(effects));
   const WorkerId id{process.self().index};
-  core::ps::Worker worker(
+  parameter_server::Worker worker(
       {.id = id,
        .coordinator = process.address_of(kCoordinator),
        .process_id = draw_process_id(),
@@ -359,7 +360,7 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
        .caches_model = !repeats_exactly,
-       .codes = &core::ps::coded::library(),
+       .codes = &parameter_server::coded::library(),
        .step_floor = store::step_floor(process.config(), {process.job().local})},
       process.pool());
   Watched watched{worker, embedded};
@@ -370,10 +371,10 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
 
 }  // namespace
 
-core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config) {
+core::HostLoad load_of(const parameter_server::TrainerInfo& info, const store::RunSpec& config) {
   std::vector<optim::OptimizerConfig> optimizers;
   for (const auto& each : info.optimizer_configs)
-    optimizers.push_back(core::ps::from_protocol(each));
+    optimizers.push_back(parameter_server::from_protocol(each));
   if (optimizers.empty()) optimizers = {config.optimizer.config};
   const auto servers = optim::ShardOptimizer::make(optimizers, 0, {});
   const auto policy = sync::make_policy(config.sync.policy);
@@ -401,13 +402,13 @@ int run_worker(const std::string& folder, std::uint32_t index,
           cat("the description of the model's inputs exceeds ", protocol::kMaxList, " bytes"),
           "use fewer columns, or a shorter text");
     }
-    core::ps::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs,
-                                   parts->partitions);
+    parameter_server::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs,
+                                           parts->partitions);
     return work(process, trainer);
   });
 }
 
-void run_embedded_worker(const EmbeddedWorker& embedded, core::ps::Trainer& trainer) {
+void run_embedded_worker(const EmbeddedWorker& embedded, parameter_server::Trainer& trainer) {
   const std::string log =
       store::RunFolder{embedded.folder}.log(worker_node({embedded.index})).string();
   bool has_ended = false;
@@ -433,9 +434,9 @@ int run_evaluator(
     // not yield, because a skipped evaluation may be that of the best model.
     if (process.config().train.patience == 0) os::lower_priority();
     process.make_driver({.evaluation = evaluation->get()});
-    core::ps::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
-                                   .process_id = draw_process_id(),
-                                   .parameter_count = (*evaluation)->parameter_count()});
+    parameter_server::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
+                                           .process_id = draw_process_id(),
+                                           .parameter_count = (*evaluation)->parameter_count()});
     return process.end(process.run(evaluator));
   });
 }

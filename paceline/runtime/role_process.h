@@ -25,7 +25,7 @@
 namespace paceline::runtime {
 
 // Describes a run under a policy for the memory formula. The caller adds the workers and the hosts.
-core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config);
+core::HostLoad load_of(const parameter_server::TrainerInfo& info, const store::RunSpec& config);
 
 // `folder` is the run's folder, which holds the completed config.toml.
 int run_role(const std::string& folder, NodeId node);  // A coordinator or a server.
@@ -43,7 +43,7 @@ int run_worker(const std::string& folder, std::uint32_t index,
 // what the run must hear.
 class ScriptNews {
  public:
-  using Item = std::variant<core::StopRequested, core::agent::Event, core::FromScript>;
+  using Item = std::variant<core::StopRequested, cluster::Event, core::FromScript>;
   void add(Item item) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     items_.push_back(std::move(item));
@@ -74,12 +74,13 @@ struct EmbeddedWorker {
   // The worker's thread calls these with each message, and with the lease that it has not used yet.
   std::function<void(const protocol::Message&)> on_message;
   std::function<void(const protocol::Lease&)> on_samples;
-  std::function<void(core::ps::ForScript)> on_state;  // It gets what is new, which may be nothing.
+  std::function<void(parameter_server::ForScript)>
+      on_state;  // It gets what is new, which may be nothing.
   // The worker calls this once. Afterwards the source must not block.
   std::function<void(const core::Stop&)> on_end;
 };
 // Returns when the worker has ended.
-void run_embedded_worker(const EmbeddedWorker& embedded, core::ps::Trainer& trainer);
+void run_embedded_worker(const EmbeddedWorker& embedded, parameter_server::Trainer& trainer);
 
 int run_evaluator(
     const std::string& folder,

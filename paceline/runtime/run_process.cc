@@ -108,7 +108,7 @@ Status RunProcess::begin() {
   script_role = job_.is_main ? ScriptRole::Main : ScriptRole::Other;
   if (embedded_ != nullptr) {
     send(ScriptProcess{os::process_id()});
-    send(core::agent::ReachedLoop{});
+    send(cluster::ReachedLoop{});
   }
   folder_.link = job_.link;
   if (!log_.is_open()) log_ = os::open_to_append(folder().log(self_));  // The folder has moved.
@@ -175,7 +175,7 @@ std::function<Status(const core::Save&)> RunProcess::model_cache() {
       return fail(path.error());
     }
     store::remove_old_checkpoints(folder().cached_model(), 1, {});
-    send(core::agent::CacheSaved{has});
+    send(cluster::CacheSaved{has});
     return {};
   };
 }
@@ -207,7 +207,7 @@ void RunProcess::make_driver(Effects effects) {
   // An aggregator never learns the model's size, and gets only small buckets.
   if (self_.role == Role::Server && config_.is_lockstep()) {
     options.limits.payload_bytes = protocol::kMaxBucketFloats * sizeof(float);
-    options.max_queued_bytes = core::lockstep::kMaxWindow * options.limits.payload_bytes;
+    options.max_queued_bytes = lockstep::kMaxWindow * options.limits.payload_bytes;
   }
   effects.log = [this](const core::Log& line) { log(line.level, line.text, line.topic); };
   driver_.emplace(*loop_, std::move(options), pool_, std::move(effects));
@@ -222,7 +222,7 @@ Status RunProcess::listen() {
   const auto address = driver_->listen(address_of(self_));
   if (!address) return fail(address.error());
   log(core::Level::Info, cat("listening at ", *address));
-  send(core::agent::Listening{});
+  send(cluster::Listening{});
   return {};
 }
 
@@ -239,7 +239,7 @@ void RunProcess::tell_agent(const core::Input& input) {
     send(Refusal{expelled->why});
   }
   if (expelled != nullptr && (expelled->incarnation == 0 || config().is_lockstep()))
-    send(core::agent::WorkerRefused{expelled->why, expelled->incarnation == 0});
+    send(cluster::WorkerRefused{expelled->why, expelled->incarnation == 0});
 }
 
 core::Stop RunProcess::drive(Driver::StepFunction step) {
@@ -305,7 +305,7 @@ void RunProcess::listen_to_agent(int ended) {
       for (const ScriptNews::Item& item : script->take()) {
         if (const auto* stop = std::get_if<core::StopRequested>(&item)) driver_->post(*stop);
         if (const auto* said = std::get_if<core::FromScript>(&item)) driver_->post(*said);
-        if (const auto* event = std::get_if<core::agent::Event>(&item)) send(*event);
+        if (const auto* event = std::get_if<cluster::Event>(&item)) send(*event);
       }
     }
     handle_agent();
@@ -331,7 +331,7 @@ void RunProcess::obey(const Command& command) {
   }
   if (const auto* show = std::get_if<ShowOutput>(&command))
     return os::use_shared_output(show->name);
-  const auto& order = std::get<core::agent::Command>(command);
+  const auto& order = std::get<cluster::Command>(command);
   if (const auto* main = std::get_if<core::MainChanged>(&order)) {
     script_role = main->is_main ? ScriptRole::Promoted : ScriptRole::Other;
     if (embedded_ != nullptr && !main->is_main) os::use_as_output(log_.get());

@@ -54,7 +54,7 @@ class EventSender {
 // Says whether this process runs the main script, which prints and saves. It returns null until the
 // process has read its job. Any thread may call it.
 std::optional<bool> is_main_script();
-// Returns true once after this script has become the main one. See core::agent::ActsAsMain.
+// Returns true once after this script has become the main one. See cluster::ActsAsMain.
 bool take_promotion();
 
 // Returns a random id that tells this process from its predecessors. It is never 0.

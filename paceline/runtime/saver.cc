@@ -69,7 +69,7 @@ Status Saver::write_best(const core::Checkpoint& model) {
 Result<std::filesystem::path> Saver::write(const core::Save& save, const store::RunFolder& folder) {
   (void)store::make_sub_folders(folder);  // If this fails, the write says why.
   std::string policy = config_.sync.policy;
-  if (core::lockstep::holds_replica(save.checkpoint)) policy = save.checkpoint.policy;
+  if (lockstep::holds_replica(save.checkpoint)) policy = save.checkpoint.policy;
   auto path = store::write_checkpoint(folder.checkpoints(), save, config_.unit(),
                                       {{"policy", policy}, {"seed", cat(config_.run.seed)}});
   if (path) {

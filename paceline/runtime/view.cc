@@ -9,8 +9,8 @@
 namespace paceline::runtime {
 namespace {
 
-using core::agent::Presence;
-using report::Json;
+using cluster::Presence;
+using monitoring::Json;
 
 const char* word_for(Presence presence) {
   switch (presence) {
@@ -26,15 +26,15 @@ const char* word_for(Presence presence) {
   return "";
 }
 
-Json hosts_json(const core::agent::ClusterMap& map, std::optional<HostId> leader) {
+Json hosts_json(const cluster::ClusterMap& map, std::optional<HostId> leader) {
   std::map<HostId, std::vector<std::size_t>> shards;
   for (std::size_t s = 0; s < map.shards.size(); ++s) shards[map.shards[s]].push_back(s);
   Json hosts = Json::array();
-  for (const core::agent::Host& host : map.hosts) {
+  for (const cluster::Host& host : map.hosts) {
     if (host.has_restarted) continue;  // A later entry stands for its machine.
     hosts.push_back({{"id", host.id},
                      {"name", host.offer.name},
-                     {"address", report::or_null(host.offer.address)},
+                     {"address", monitoring::or_null(host.offer.address)},
                      {"presence", word_for(host.presence)},
                      {"votes", host.votes},
                      {"leader", host.id == leader},
@@ -49,7 +49,7 @@ Json hosts_json(const core::agent::ClusterMap& map, std::optional<HostId> leader
 
 std::string View::address_of(HostId host) const {
   if (const auto found = addresses.find(host); found != addresses.end()) return found->second;
-  const core::agent::Host* const known = map->find(host);
+  const cluster::Host* const known = map->find(host);
   return known == nullptr ? "" : known->offer.address;
 }
 
@@ -60,7 +60,7 @@ net::Routes View::routes() const {
                      .host_of = [map = map](NodeId node) { return map->host_of(node); },
                      .token = map->token,
                      .owner_key = map->owner_key};
-  for (const core::agent::Host& host : map->hosts) {
+  for (const cluster::Host& host : map->hosts) {
     routes.peers.push_back({host.id, host.offer.key, address_of(host.id)});
   }
   return routes;
@@ -70,8 +70,8 @@ net::Routes View::routes() const {
 HostNames View::names() const {
   HostNames names;
   std::set<std::string> taken;
-  for (const core::agent::Host& host : map->hosts) {
-    const core::agent::Offer& offer = host.offer;
+  for (const cluster::Host& host : map->hosts) {
+    const cluster::Offer& offer = host.offer;
     if (offer.workers == 0) continue;
     const std::string ip = ip_of(offer.address);
     const std::string name =
@@ -100,10 +100,11 @@ Json View::with_hosts(Json status) const {
 Json View::complete(Json status) const {
   status = with_hosts(std::move(status));
   if (!outdated || !status.is_object()) return status;
-  report::mark_as_outdated(status, *outdated);
-  if (outdated->cause == report::Outdated::Cause::Silence) return status;  // The map is current.
+  monitoring::mark_as_outdated(status, *outdated);
+  if (outdated->cause == monitoring::Outdated::Cause::Silence)
+    return status;  // The map is current.
   for (Json& host : status["hosts"]) {
-    const HostId id = report::whole_number<HostId>(host, "id");
+    const HostId id = monitoring::whole_number<HostId>(host, "id");
     if (id == self || host["presence"] != "active") continue;
     if (!outage) host["presence"] = "unknown";
     if (outage && std::ranges::binary_search(outage->silent, id)) host["presence"] = "silent";
@@ -111,15 +112,15 @@ Json View::complete(Json status) const {
   return status;
 }
 
-report::Outdated View::describe_wait(double since, double age_seconds) const {
-  using Cause = report::Outdated::Cause;
+monitoring::Outdated View::describe_wait(double since, double age_seconds) const {
+  using Cause = monitoring::Outdated::Cause;
   if (!outage) {
     return {Cause::NoLeader, "the run has no leader with a majority now",
             "An election takes a few seconds", since, age_seconds};
   }
-  report::Outdated wait{Cause::NoMajority, outage->cause, outage->advice, since, age_seconds};
+  monitoring::Outdated wait{Cause::NoMajority, outage->cause, outage->advice, since, age_seconds};
   const std::vector<std::string> machines = names().of_workers;
-  for (const core::agent::Host& host : map->hosts) {
+  for (const cluster::Host& host : map->hosts) {
     if (host.offer.workers > 0 && !std::ranges::binary_search(outage->silent, host.id))
       wait.reached.insert(machines[host.first_worker]);
   }

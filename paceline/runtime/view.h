@@ -16,11 +16,12 @@ namespace paceline::runtime {
 // A View is what one host knows about the hosts of its run. Each thread has its own copy.
 struct View {
   HostId self = 0;
-  std::shared_ptr<const core::agent::ClusterMap> map;
-  std::optional<HostId> leader = {};               // Null while this host hears none.
-  std::map<HostId, std::string> addresses = {};    // See Admission::addresses.
-  std::optional<core::agent::Outage> outage = {};  // See Agent::outage().
-  std::optional<report::Outdated> outdated = {};   // Set while the last frame is not the present.
+  std::shared_ptr<const cluster::ClusterMap> map;
+  std::optional<HostId> leader = {};             // Null while this host hears none.
+  std::map<HostId, std::string> addresses = {};  // See Admission::addresses.
+  std::optional<cluster::Outage> outage = {};    // See Agent::outage().
+  std::optional<monitoring::Outdated> outdated =
+      {};  // Set while the last frame is not the present.
 
   bool leads() const { return leader == self; }
   // Returns the address at which to dial `host`. It is empty if `host` only dials out.
@@ -30,12 +31,13 @@ struct View {
   // A coordinator speaks of ranks, and the user thinks of machines. In a run of several hosts, this
   // turns "worker 1 is out" into "gpubox: worker 1 is out", if the topic names the worker.
   std::string with_machine(const std::string& text, core::Topic topic) const;
-  report::Json with_hosts(report::Json status) const;  // Adds them to a coordinator's status.
+  monitoring::Json with_hosts(
+      monitoring::Json status) const;  // Adds them to a coordinator's status.
   // Returns the status that people see: with the hosts, and marked if it is outdated.
-  report::Json complete(report::Json status) const;
-  // Describes the time without a leader or a majority. See report::Outdated for the arguments.
-  report::Outdated describe_wait(double since, double age_seconds) const;
-  report::Json map_json() const;  // Without secrets.
+  monitoring::Json complete(monitoring::Json status) const;
+  // Describes the time without a leader or a majority. See monitoring::Outdated for the arguments.
+  monitoring::Outdated describe_wait(double since, double age_seconds) const;
+  monitoring::Json map_json() const;  // Without secrets.
 };
 
 }  // namespace paceline::runtime

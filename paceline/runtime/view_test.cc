@@ -5,13 +5,13 @@
 namespace paceline::runtime {
 namespace view_test {
 
-View view_of(std::vector<core::agent::Host> hosts) {
-  return {.map = std::make_shared<const core::agent::ClusterMap>(
-              core::agent::ClusterMap{.hosts = std::move(hosts)})};
+View view_of(std::vector<cluster::Host> hosts) {
+  return {.map = std::make_shared<const cluster::ClusterMap>(
+              cluster::ClusterMap{.hosts = std::move(hosts)})};
 }
 
 TEST(ViewTest, ANoticeNamesTheMachineOfItsSubject) {
-  const core::agent::Host laptop{.offer = {.name = "laptop", .workers = 1}};
+  const cluster::Host laptop{.offer = {.name = "laptop", .workers = 1}};
   const View view =
       view_of({laptop, {.id = 1, .offer = {.name = "gpubox", .workers = 2}, .first_worker = 1}});
   EXPECT_EQ(view.with_machine("it is out", core::about(WorkerId{2})), "gpubox: it is out");

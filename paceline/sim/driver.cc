@@ -16,7 +16,7 @@ constexpr Duration kStatsRarely = std::chrono::seconds(60);
 
 }  // namespace
 
-Driver::Driver(Scenario& scenario, const core::agent::Options& agents, const SimOptions& options,
+Driver::Driver(Scenario& scenario, const cluster::Options& agents, const SimOptions& options,
                bool is_checked, SimResult& result)
     : scenario_(scenario),
       options_(options),
@@ -90,7 +90,7 @@ void Driver::sum_up(core::RunStats stats) {
 
 // ---- processes ----
 
-std::optional<Pid> Driver::spawn(Site site, const core::agent::Spawn& spawn) {
+std::optional<Pid> Driver::spawn(Site site, const cluster::Spawn& spawn) {
   const NodeId node = spawn.node;
   if (node.role != Role::Worker || !has_timetable()) return start_child(site, spawn);
   const std::vector<Duration>& times = scenario_.start_at;

@@ -33,11 +33,11 @@ struct ProcessState {
 class Driver : public Children {
  protected:
   // `scenario`, `options` and `result` outlive the driver.
-  Driver(Scenario& scenario, const core::agent::Options& agents, const SimOptions& options,
+  Driver(Scenario& scenario, const cluster::Options& agents, const SimOptions& options,
          bool is_checked, SimResult& result);
 
   // ---- An engine implements these.
-  virtual Pid start_child(Site site, const core::agent::Spawn& spawn) = 0;
+  virtual Pid start_child(Site site, const cluster::Spawn& spawn) = 0;
   virtual void start_scheduled(NodeId worker, Site site) = 0;   // See has_timetable().
   virtual void perform(Pid pid, const core::Input& input) = 0;  // Steps the process's role.
   virtual void on_output(Pid pid, core::Output& output) = 0;    // The driver's own turn follows.
@@ -52,7 +52,7 @@ class Driver : public Children {
   const core::RunStats* newest_stats() const { return stats_; }  // Null without a coordinator.
 
   // ---- processes
-  std::optional<Pid> spawn(Site site, const core::agent::Spawn& spawn) override;
+  std::optional<Pid> spawn(Site site, const cluster::Spawn& spawn) override;
   Pid start(ProcessState& process, NodeId node, Site site);  // `process` keeps its address.
   // Reports a coordinator's statistics to its agent. Returns false if a newer coordinator exists.
   bool adopt_coordinator(Pid pid, std::uint64_t term, const core::RunStats& stats, Duration every);

@@ -9,8 +9,6 @@
 namespace paceline::sim {
 namespace {
 
-namespace agent = core::agent;
-
 constexpr Duration kNotice = std::chrono::milliseconds(5);  // Delay until an agent notices a death.
 constexpr Duration kTrafficEvery = std::chrono::milliseconds(500);
 constexpr Duration kAskAgain = std::chrono::seconds(1);
@@ -37,15 +35,15 @@ std::shared_ptr<const core::Checkpoint> Disk::best() const {
   return std::make_shared<const core::Checkpoint>(std::move(adopted));
 }
 
-core::RunHistory Disk::history(const agent::Spawn& spawn, bool resumes) const {
+core::RunHistory Disk::history(const cluster::Spawn& spawn, bool resumes) const {
   core::RunHistory history =
-      agent::history_of(spawn.coordinator, spawn.generation, resumes ? best() : nullptr,
-                        stats ? std::optional(*stats) : std::nullopt);
+      cluster::history_of(spawn.coordinator, spawn.generation, resumes ? best() : nullptr,
+                          stats ? std::optional(*stats) : std::nullopt);
   history.best_loss = best_loss;
   return history;
 }
 
-Hosts::Hosts(World& world, const Scenario& scenario, agent::Options options, Topology& topology,
+Hosts::Hosts(World& world, const Scenario& scenario, cluster::Options options, Topology& topology,
              Network& network, Children& children)
     : world_(world),
       scenario_(scenario),
@@ -59,18 +57,18 @@ Hosts::Hosts(World& world, const Scenario& scenario, agent::Options options, Top
 }
 
 void Hosts::begin() {
-  start(0, agent::kFirstHost, agent::first_map(options_, offer_of(0), "token", "owner"));
+  start(0, cluster::kFirstHost, cluster::first_map(options_, offer_of(0), "token", "owner"));
   for (Site site = 1; site < sites_.size(); ++site) {
     if (scenario_.hosts[site].reboot_of) continue;
     world_.plan(world_.now() + scenario_.hosts[site].joins, [this, site] { join(site); });
   }
 }
 
-void Hosts::start(Site site, HostId id, agent::ClusterMap map) {
-  agent::Options options = options_;
+void Hosts::start(Site site, HostId id, cluster::ClusterMap map) {
+  cluster::Options options = options_;
   options.seed = rng_.next();
-  sites_[site].agent = std::make_unique<agent::Agent>(options, id, std::move(map), world_.now());
-  step(site, agent::Tick{});
+  sites_[site].agent = std::make_unique<cluster::Agent>(options, id, std::move(map), world_.now());
+  step(site, cluster::Tick{});
 }
 
 bool Hosts::is_running() const {
@@ -79,7 +77,7 @@ bool Hosts::is_running() const {
 
 // ---- what people do to hosts ----
 
-agent::Offer Hosts::offer_of(Site site) const {
+cluster::Offer Hosts::offer_of(Site site) const {
   const HostSpec alone{.workers = scenario_.run.workers};
   const HostSpec& plan = scenario_.hosts.empty() ? alone : scenario_.hosts[site];
   const LinkOptions link = plan.link.value_or(LinkOptions{});
@@ -112,25 +110,25 @@ std::optional<Site> Hosts::leader() const {
 }
 
 // The request goes to the leader, or at times to any host. A cut may lose it or its answer.
-void Hosts::ask(std::optional<Site> from, agent::Request request, Answer answer) {
+void Hosts::ask(std::optional<Site> from, cluster::Request request, Answer answer) {
   const auto any = static_cast<Site>(rng_.below(sites_.size()));
   const Site to = scenario_.agent_faults.of > 0 && rng_.chance(1, 8) ? any : leader().value_or(any);
   if (!runs(to) || !topology_.is_reachable(to) || !topology_.is_open(from.value_or(to), to)) return;
-  asked_[++questions_] = [=, this](const agent::Reply& reply) {
+  asked_[++questions_] = [=, this](const cluster::Reply& reply) {
     if (reply.error) children_.note(to, cat("refuses a request: ", reply.error->what));
     if (topology_.is_open(to, from.value_or(to))) answer(reply);
   };
-  post(to, world_.now(), agent::Asked{questions_, std::move(request)});
+  post(to, world_.now(), cluster::Asked{questions_, std::move(request)});
 }
 
 void Hosts::join(Site site) {
   if (sites_[site].agent || end_ || !is_running()) return;
   world_.plan(world_.now() + kAskAgain, [this, site] { join(site); });
-  const agent::Admit admit{offer_of(site), map(leader().value_or(0)).token};
-  ask(site, admit, [this, site](const agent::Reply& reply) {
+  const cluster::Admit admit{offer_of(site), map(leader().value_or(0)).token};
+  ask(site, admit, [this, site](const cluster::Reply& reply) {
     if (!reply.map) return;
     world_.plan(world_.now() + scenario_.network.latency, [this, site, map = reply.map] {
-      const agent::Host* const self = map->find_key(key_of(site));
+      const cluster::Host* const self = map->find_key(key_of(site));
       if (self == nullptr) return children_.fail("a host is admitted with a map that lacks it");
       if (!sites_[site].agent) start(site, self->id, *map);
     });
@@ -163,15 +161,16 @@ void Hosts::reboot(Site site) {
 
 // ---- inputs ----
 
-void Hosts::say(Pid pid, agent::Event event) {
+void Hosts::say(Pid pid, cluster::Event event) {
   const auto child = child_of_.find(pid);
   if (child == child_of_.end()) return;
   const Site site = topology_.site_of(pid);
-  if (const auto* stats = std::get_if<agent::Stats>(&event)) sites_[site].disk.stats = stats->stats;
+  if (const auto* stats = std::get_if<cluster::Stats>(&event))
+    sites_[site].disk.stats = stats->stats;
   if (auto* stop = std::get_if<core::Stop>(&event))
     stop->run_exit_code = child->second.run_exit_code;
   post(site, std::max(world_.now(), sites_[site].posted),
-       agent::ChildSaid{child->second.id, std::move(event)});
+       cluster::ChildSaid{child->second.id, std::move(event)});
 }
 
 void Hosts::took(Pid pid, const core::Input& input) {
@@ -184,12 +183,12 @@ void Hosts::took(Pid pid, const core::Input& input) {
     const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
     if (expelled != nullptr &&
         (expelled->incarnation == 0 || options_.engine == core::Engine::Lockstep))
-      say(pid, agent::WorkerRefused{expelled->why, expelled->incarnation == 0});
+      say(pid, cluster::WorkerRefused{expelled->why, expelled->incarnation == 0});
   } else if (const auto* stop = std::get_if<core::StopRequested>(&input)) {
     ends_with(stop->run_exit_code);
   } else if (std::holds_alternative<core::Started>(input)) {
     const Role role = topology_.node_of(pid).role;
-    if (role == Role::Coordinator || role == Role::Server) say(pid, agent::Listening{});
+    if (role == Role::Coordinator || role == Role::Server) say(pid, cluster::Listening{});
   }
 }
 
@@ -197,7 +196,7 @@ void Hosts::watch(Pid coordinator, const core::RunStats& stats, Duration every) 
   world_.plan(world_.now() + every, [this, coordinator, &stats, every] {
     if (!children_.is_alive(coordinator)) return;
     if (children_.answers(coordinator))
-      say(coordinator, agent::Stats{std::make_shared<const core::RunStats>(stats)});
+      say(coordinator, cluster::Stats{std::make_shared<const core::RunStats>(stats)});
     watch(coordinator, stats, every);
   });
 }
@@ -216,7 +215,7 @@ void Hosts::stepped(Pid coordinator, const core::RunStats& stats) {
                                                 stats.model.max_shards,
                                                 static_cast<std::uint64_t>(trained)};
   if (std::exchange(child_of_.at(coordinator).milestones, reached) == reached) return;
-  say(coordinator, agent::Stats{std::make_shared<const core::RunStats>(stats)});
+  say(coordinator, cluster::Stats{std::make_shared<const core::RunStats>(stats)});
 }
 
 void Hosts::ended(Pid pid, int exit_code, const std::string& cause) {
@@ -226,31 +225,31 @@ void Hosts::ended(Pid pid, int exit_code, const std::string& cause) {
   place.children.erase(child.mapped().id);
   const bool is_at_once = exit_code >= 0 && topology_.node_of(pid) == kCoordinator;
   place.posted = std::max(place.posted, world_.now() + (is_at_once ? Duration{} : kNotice));
-  post(
-      topology_.site_of(pid), place.posted,
-      agent::ChildEnded{child.mapped().id, std::max(exit_code, 0), std::max(-exit_code, 0), cause});
+  post(topology_.site_of(pid), place.posted,
+       cluster::ChildEnded{child.mapped().id, std::max(exit_code, 0), std::max(-exit_code, 0),
+                           cause});
 }
 
 void Hosts::signal(Site site, ExitCode exit_code, std::string why) {
-  post(site, world_.now(), agent::Signalled{exit_code, std::move(why)});
+  post(site, world_.now(), cluster::Signalled{exit_code, std::move(why)});
 }
 
 // Inputs that wait for a frozen host keep their order.
-void Hosts::post(Site site, Time at, agent::Input input) {
+void Hosts::post(Site site, Time at, cluster::Input input) {
   world_.plan(std::max(at, sites_[site].frozen_until), [this, site, input = std::move(input)] {
     if (world_.now() < sites_[site].frozen_until) return post(site, world_.now(), input);
     step(site, input);
   });
 }
 
-void Hosts::step(Site site, const agent::Input& input) {
+void Hosts::step(Site site, const cluster::Input& input) {
   if (!runs(site)) return;
   Place& place = sites_[site];
   const Time now = world_.now();
-  agent::Outputs outputs = place.agent->step(now, input);
+  cluster::Outputs outputs = place.agent->step(now, input);
   children_.on_agent_step(site);
   if (map(site).ended && !end_) end_ = {*map(site).ended, site};
-  for (agent::Output& output : outputs) {
+  for (cluster::Output& output : outputs) {
     std::visit([&](auto& what) { carry_out(site, what); }, output);
   }
   const Time next = std::max(place.agent->next_tick(), now);
@@ -258,14 +257,14 @@ void Hosts::step(Site site, const agent::Input& input) {
   world_.plan(place.ticks = next, [this, site, next] {
     if (sites_[site].ticks != next) return;
     sites_[site].ticks = Time::max();
-    post(site, next, agent::Tick{});
+    post(site, next, cluster::Tick{});
   });
 }
 
 // ---- messages between agents ----
 
 // A host without an address gets messages only on a link that it has opened. A cut may break that.
-void Hosts::carry_out(Site site, agent::SendTo& send) {
+void Hosts::carry_out(Site site, cluster::SendTo& send) {
   const std::optional<Site> to = topology_.site_of_host(site, send.to);
   if (!to || !(topology_.is_reachable(*to) || sites_[*to].dialled.contains(site))) return;
   if (!topology_.is_open(site, *to)) {
@@ -273,7 +272,7 @@ void Hosts::carry_out(Site site, agent::SendTo& send) {
     return;
   }
   if (rng_.chance(1, 16)) {
-    auto decoded = agent::decode(agent::encode(send.message));
+    auto decoded = cluster::decode(cluster::encode(send.message));
     if (!decoded || *decoded != send.message) return children_.fail("an agent's message changes");
   }
   const NetworkOptions& options = scenario_.network;
@@ -290,26 +289,27 @@ void Hosts::carry_out(Site site, agent::SendTo& send) {
   }
 }
 
-void Hosts::arrive(Site from, Site to, agent::Message message) {
+void Hosts::arrive(Site from, Site to, cluster::Message message) {
   const std::optional<HostId> sender = topology_.id_of(to, from);
   if (!sender || !runs(to)) return;
   sites_[from].dialled.insert(to);
-  post(to, world_.now(), agent::Heard{*sender, std::move(message)});
+  post(to, world_.now(), cluster::Heard{*sender, std::move(message)});
 }
 
 void Hosts::carried(Site from, Site to) {
   Time& last = sites_[to].signalled[from];
   if (world_.now() - last < kTrafficEvery) return;
   last = world_.now();
-  if (const auto sender = topology_.id_of(to, from)) post(to, last, agent::Traffic{*sender});
+  if (const auto sender = topology_.id_of(to, from)) post(to, last, cluster::Traffic{*sender});
 }
 
 // ---- the other outputs ----
 
-void Hosts::carry_out(Site site, agent::Route& route) {
-  const agent::ClusterMap& latest = sites_[site].agent->latest_map();
+void Hosts::carry_out(Site site, cluster::Route& route) {
+  const cluster::ClusterMap& latest = sites_[site].agent->latest_map();
   std::string voters;
-  for (const agent::Host& host : latest.hosts) voters += host.votes ? cat(" ", host.offer.key) : "";
+  for (const cluster::Host& host : latest.hosts)
+    voters += host.votes ? cat(" ", host.offer.key) : "";
   if (sites_.size() > 1) {
     children_.note(site, cat("has map ", latest.stamp.version, " of term ", latest.stamp.term,
                              latest.stamp == map(site).stamp ? ", committed" : "", ":", voters));
@@ -318,36 +318,38 @@ void Hosts::carry_out(Site site, agent::Route& route) {
   if (sites_.size() > 1) network_.close_stale_links(site);
 }
 
-void Hosts::carry_out(Site site, const agent::Spawn& spawn) {
+void Hosts::carry_out(Site site, const cluster::Spawn& spawn) {
   const std::optional<Pid> pid = children_.spawn(site, spawn);
   if (!pid) return;
   child_of_[*pid] = {spawn.child};
   sites_[site].children[spawn.child] = *pid;
 }
 
-void Hosts::carry_out(Site site, const agent::Kill& kill) {
+void Hosts::carry_out(Site site, const cluster::Kill& kill) {
   const auto child = sites_[site].children.find(kill.child);
   if (child == sites_[site].children.end()) return;
   children_.on_agent_kill(child->second);
   children_.kill(child->second, "its agent has killed it");
 }
 
-void Hosts::carry_out(Site site, agent::Tell& tell) {
+void Hosts::carry_out(Site site, cluster::Tell& tell) {
   const auto child = sites_[site].children.find(tell.child);
   if (child == sites_[site].children.end()) return;
   std::visit([&](auto& command) { children_.deliver(child->second, std::move(command)); },
              tell.command);
 }
 
-void Hosts::carry_out(Site site, const agent::Notify& notify) { children_.note(site, notify.text); }
+void Hosts::carry_out(Site site, const cluster::Notify& notify) {
+  children_.note(site, notify.text);
+}
 
-void Hosts::carry_out(Site, const agent::Reply& reply) {
+void Hosts::carry_out(Site, const cluster::Reply& reply) {
   const auto answer = asked_.extract(reply.id);
   if (!answer) return children_.fail("an agent answers a request twice");
   answer.mapped()(reply);
 }
 
-void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
+void Hosts::carry_out(Site site, const cluster::FetchCheckpoint& fetch) {
   const std::optional<Site> from = topology_.site_of_host(site, fetch.from);
   const HostId leader = map(site).leader;
   world_.plan(world_.now() + kFetch, [=, this] {
@@ -355,7 +357,7 @@ void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
     const bool answers = from && runs(*from) && world_.now() >= sites_[*from].frozen_until &&
                          topology_.is_open(site, *from) && topology_.is_open(*from, site);
     if (map(site).leader != leader) return;  // The live driver ends such a fetch.
-    agent::CheckpointFetched fetched{fetch, fail(Code::Unavailable, "it does not answer")};
+    cluster::CheckpointFetched fetched{fetch, fail(Code::Unavailable, "it does not answer")};
     Disk& own = sites_[site].disk;
     const Disk other = answers ? sites_[*from].disk : Disk{};
     if (fetch.part == core::ModelPart::BestModel) {
@@ -371,7 +373,7 @@ void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
   });
 }
 
-void Hosts::carry_out(Site site, const agent::Exit& exit) {
+void Hosts::carry_out(Site site, const cluster::Exit& exit) {
   std::string why = exit.error ? exit.error->what : "";
   // A signal is not an error. A host that stops without a leader only says why it has no model.
   if (!exit.error && !end_ && is_stop_request(exit.exit_code)) why = exit.why_no_model;

@@ -28,14 +28,14 @@ struct Disk {
   // Returns the model that has trained most, as store::read_newest_checkpoint() does.
   std::shared_ptr<const core::Checkpoint> best() const;
   // Returns what a coordinator inherits here. Only one that `resumes` reads a checkpoint.
-  core::RunHistory history(const core::agent::Spawn& spawn, bool resumes) const;
+  core::RunHistory history(const cluster::Spawn& spawn, bool resumes) const;
 };
 
 // A simulator runs the children of the agents.
 class Children : public Endpoints {
  public:
   // Returns null for a worker that follows the scenario's timetable. Its agent never hears of it.
-  virtual std::optional<Pid> spawn(Site site, const core::agent::Spawn& spawn) = 0;
+  virtual std::optional<Pid> spawn(Site site, const cluster::Spawn& spawn) = 0;
   virtual void kill(Pid pid, const std::string& why) = 0;  // Calls Hosts::ended().
   virtual void pause(Pid pid, Duration length) = 0;
   virtual void fail(const std::string& what) = 0;
@@ -53,13 +53,13 @@ class Children : public Endpoints {
 class Hosts {
  public:
   // All references outlive the hosts.
-  Hosts(World& world, const Scenario& scenario, core::agent::Options options, Topology& topology,
+  Hosts(World& world, const Scenario& scenario, cluster::Options options, Topology& topology,
         Network& network, Children& children);
 
   void begin();  // Starts the first host, and plans the joins.
 
   // ---- A simulator reports what the children do.
-  void say(Pid pid, core::agent::Event event);
+  void say(Pid pid, cluster::Event event);
   void took(Pid pid, const core::Input& input);  // Says what a driver says about this input.
   // The coordinator reports its statistics at this interval, and at each milestone after stepped().
   void watch(Pid coordinator, const core::RunStats& stats, Duration every);
@@ -68,8 +68,8 @@ class Hosts {
   void ended(Pid pid, int exit_code, const std::string& cause);
 
   // ---- People and accidents act on a host.
-  using Answer = std::function<void(const core::agent::Reply&)>;
-  void ask(std::optional<Site> from, core::agent::Request request, Answer answer);
+  using Answer = std::function<void(const cluster::Reply&)>;
+  void ask(std::optional<Site> from, cluster::Request request, Answer answer);
   void signal(Site site, ExitCode exit_code, std::string why);
   void freeze(Site site, Duration length);
   void switch_off(Site site);
@@ -79,12 +79,12 @@ class Hosts {
   bool runs(Site site) const { return sites_[site].agent && !sites_[site].is_gone; }
   std::optional<Site> leader() const;
   Site first_site_of(Site site) const;  // It is the same for all sites of a machine.
-  const core::agent::Agent& agent_at(Site site) const { return *sites_[site].agent; }
+  const cluster::Agent& agent_at(Site site) const { return *sites_[site].agent; }
   Disk& disk(Site site) { return sites_[site].disk; }
-  const core::agent::ClusterMap& map(Site site) const { return sites_[site].agent->map(); }
+  const cluster::ClusterMap& map(Site site) const { return sites_[site].agent->map(); }
 
   struct End {
-    core::agent::RunEnd how;
+    cluster::RunEnd how;
     Site site = 0;  // The host that led at the end.
   };
   const std::optional<End>& end() const { return end_; }
@@ -92,8 +92,8 @@ class Hosts {
 
  private:
   struct Place {
-    std::unique_ptr<core::agent::Agent> agent;  // Null until the run admits the host.
-    std::map<core::agent::ChildId, Pid> children;
+    std::unique_ptr<cluster::Agent> agent;  // Null until the run admits the host.
+    std::map<cluster::ChildId, Pid> children;
     Disk disk;
     bool is_gone = false;    // The agent has exited, or the host is switched off.
     bool is_booted = false;  // Only for a site with HostSpec::reboot_of.
@@ -104,32 +104,32 @@ class Hosts {
     std::map<Site, Time> signalled;  // When the agent last heard of each host's traffic.
   };
   struct Child {
-    core::agent::ChildId id = 0;
+    cluster::ChildId id = 0;
     std::optional<ExitCode> run_exit_code = {};
     std::array<std::uint64_t, 8> milestones = {};
   };
 
-  void start(Site site, HostId id, core::agent::ClusterMap map);
-  void post(Site site, Time at, core::agent::Input input);
-  void step(Site site, const core::agent::Input& input);
-  void carry_out(Site site, core::agent::SendTo& send);
-  void carry_out(Site site, core::agent::Route& route);
-  void carry_out(Site site, const core::agent::Spawn& spawn);
-  void carry_out(Site site, const core::agent::Kill& kill);
-  void carry_out(Site site, core::agent::Tell& tell);
-  void carry_out(Site site, const core::agent::Notify& notify);
-  void carry_out(Site site, const core::agent::Reply& reply);
-  void carry_out(Site site, const core::agent::Exit& exit);
-  void carry_out(Site site, const core::agent::FetchCheckpoint& fetch);
-  void arrive(Site from, Site to, core::agent::Message message);
+  void start(Site site, HostId id, cluster::ClusterMap map);
+  void post(Site site, Time at, cluster::Input input);
+  void step(Site site, const cluster::Input& input);
+  void carry_out(Site site, cluster::SendTo& send);
+  void carry_out(Site site, cluster::Route& route);
+  void carry_out(Site site, const cluster::Spawn& spawn);
+  void carry_out(Site site, const cluster::Kill& kill);
+  void carry_out(Site site, cluster::Tell& tell);
+  void carry_out(Site site, const cluster::Notify& notify);
+  void carry_out(Site site, const cluster::Reply& reply);
+  void carry_out(Site site, const cluster::Exit& exit);
+  void carry_out(Site site, const cluster::FetchCheckpoint& fetch);
+  void arrive(Site from, Site to, cluster::Message message);
   void carried(Site from, Site to);
   void kill_children(Site site, const std::string& why);
-  core::agent::Offer offer_of(Site site) const;
+  cluster::Offer offer_of(Site site) const;
   void join(Site site);
 
   World& world_;
   const Scenario& scenario_;
-  core::agent::Options options_;
+  cluster::Options options_;
   Topology& topology_;
   Network& network_;
   Children& children_;

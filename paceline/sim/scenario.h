@@ -96,7 +96,7 @@ struct Lose {
 struct Scenario {
   std::uint64_t seed = 1;  // For the network and the workers' speeds.
   std::string policy = "bsp";
-  core::ps::CoordinatorOptions run;
+  parameter_server::CoordinatorOptions run;
   std::uint64_t parameter_count = 24;
   std::uint64_t dataset_size = 1000;
   // Samples in each partition of the data, in a run with `hosts`. Empty means one partition.
@@ -117,7 +117,7 @@ struct Scenario {
   std::vector<HostCut> host_cuts;
   Ratio agent_faults;  // Share of the agents' messages that are lost, repeated or late.
   // The simulators add what follows from the other fields.
-  core::agent::Options agent{.restarts = 1000};
+  cluster::Options agent{.restarts = 1000};
 
   NetworkOptions network;
   std::vector<std::optional<LinkOptions>> links;  // A worker without an entry uses `network`.

@@ -42,7 +42,7 @@ std::optional<Pid> Topology::find(Pid from, NodeId node) const {
 
 bool Topology::allows(Pid own, Pid peer) const {
   if (site_of(own) == site_of(peer)) return true;
-  const core::agent::ClusterMap* const map = routes(site_of(own));
+  const cluster::ClusterMap* const map = routes(site_of(own));
   const auto belongs = [&](Pid pid) {
     const std::optional<HostId> host = map->host_of(node_of(pid));
     return host && site_of_host(site_of(own), *host) == site_of(pid);
@@ -52,16 +52,16 @@ bool Topology::allows(Pid own, Pid peer) const {
 
 // Two hosts that go on alone may each give the same id to another host, so the key decides.
 std::optional<Site> Topology::site_of_host(Site asker, HostId id) const {
-  const core::agent::Host* const host = routes(asker) ? routes(asker)->find(id) : nullptr;
+  const cluster::Host* const host = routes(asker) ? routes(asker)->find(id) : nullptr;
   return host == nullptr ? std::nullopt : std::optional(by_key_.at(host->offer.key));
 }
 
-void Topology::route(Site site, std::shared_ptr<const core::agent::ClusterMap> map) {
+void Topology::route(Site site, std::shared_ptr<const cluster::ClusterMap> map) {
   sites_[site].routes = std::move(map);
 }
 
 std::optional<HostId> Topology::id_of(Site asker, Site other) const {
-  const core::agent::Host* const host =
+  const cluster::Host* const host =
       routes(asker) ? routes(asker)->find_key(key_of(other)) : nullptr;
   return host == nullptr ? std::nullopt : std::optional(host->id);
 }

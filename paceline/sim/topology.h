@@ -41,8 +41,8 @@ class Topology {
   std::optional<Site> site_of_host(Site asker, HostId id) const;
   std::optional<HostId> id_of(Site asker, Site other) const;
   // The gateway follows this map from now on. With null it refuses everybody.
-  void route(Site site, std::shared_ptr<const core::agent::ClusterMap> map);
-  const core::agent::ClusterMap* routes(Site site) const { return sites_[site].routes.get(); }
+  void route(Site site, std::shared_ptr<const cluster::ClusterMap> map);
+  const cluster::ClusterMap* routes(Site site) const { return sites_[site].routes.get(); }
   void switch_off(Site site) { sites_[site].is_on = false; }
   bool is_open(Site from, Site to) const;  // Packets get through in this direction.
   bool is_reachable(Site site) const { return site == 0 || scenario_.hosts[site].is_reachable; }
@@ -53,7 +53,7 @@ class Topology {
     Site site = 0;
   };
   struct Gateway {
-    std::shared_ptr<const core::agent::ClusterMap> routes;
+    std::shared_ptr<const cluster::ClusterMap> routes;
     bool is_on = true;
   };
 

@@ -252,7 +252,7 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"cluster.server_hosts",
             "Machines that hold the servers, at least one each. More machines share the traffic "
             "and the memory, but each step needs all of them.",
-            {1, core::agent::kMaxServerHosts}},
+            {1, cluster::kMaxServerHosts}},
         cluster.server_hosts);
   visit(Key{"cluster.step_floor_ms",
             "Emulates slow machines: each worker's minimum milliseconds for a whole batch.",

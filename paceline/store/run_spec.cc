@@ -662,13 +662,14 @@ std::string to_toml(const RunSpec& config) {
 
 bool RunSpec::splits_data() const {
   if (data.partitions < 2) return false;
-  return code.scheme == "none" ? sync.policy == "bsp" : core::ps::is_repetition_code(code.scheme);
+  return code.scheme == "none" ? sync.policy == "bsp"
+                               : parameter_server::is_repetition_code(code.scheme);
 }
 
-core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
+parameter_server::CoordinatorOptions coordinator_options(const RunSpec& config) {
   PACELINE_CHECK(config.train.samples.has_value(), "the configuration is completed");
   const RunSpec::Cluster& cluster = config.cluster;
-  core::ps::CoordinatorOptions options;
+  parameter_server::CoordinatorOptions options;
   options.workers = cluster.workers;
   options.servers = cluster.servers;
   options.evaluation.enabled = config.train.evaluate;
@@ -705,14 +706,14 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
   if (config.is_script()) {
-    options.stream_unit = core::ps::StreamUnit::Batches;
+    options.stream_unit = parameter_server::StreamUnit::Batches;
   }
   return options;
 }
 
-core::agent::Options agent_options(const RunSpec& config) {
+cluster::Options agent_options(const RunSpec& config) {
   const RunSpec::Cluster& cluster = config.cluster;
-  core::agent::Options options;
+  cluster::Options options;
   options.is_script = config.is_script();
   options.is_resumed = !config.run.resume.empty();
   options.main_first = config.is_script() && cluster.main_first;

@@ -18,10 +18,10 @@
 #include "paceline/optim/schedule.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::agent {
+namespace paceline::cluster {
 struct Options;
 }
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 struct CoordinatorOptions;
 }
 
@@ -235,9 +235,9 @@ void complete(RunSpec& config, std::uint64_t dataset_size);
 std::string to_toml(const RunSpec& config);
 
 // Derives the coordinator's options from a completed spec.
-core::ps::CoordinatorOptions coordinator_options(const RunSpec& config);
+parameter_server::CoordinatorOptions coordinator_options(const RunSpec& config);
 // Derives the agents' options. The caller gives each host its own seed.
-core::agent::Options agent_options(const RunSpec& config);
+cluster::Options agent_options(const RunSpec& config);
 // Returns the minimum time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
 

@@ -401,7 +401,7 @@ TEST(RunSpecTest, BrokenFilesAreErrorsWithAPlace) {
 
 TEST(RunSpecTest, TheCoordinatorGetsWhatIsConfigured) {
   const RunSpec config = parse(kContract).value();
-  const core::ps::CoordinatorOptions options = coordinator_options(config);
+  const parameter_server::CoordinatorOptions options = coordinator_options(config);
   EXPECT_EQ(options.workers, 4U);
   EXPECT_EQ(options.servers, 2U);
   EXPECT_EQ(options.samples, 150000U);

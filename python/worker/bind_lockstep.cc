@@ -1,4 +1,4 @@
-// The parts of core::lockstep::Worker in paceline/lockstep/worker explain these methods.
+// The parts of lockstep::Worker in paceline/lockstep/worker explain these methods.
 
 #include <algorithm>
 
@@ -13,13 +13,13 @@
 namespace paceline::python {
 namespace {
 
-using core::lockstep::Action;
-using core::lockstep::BaseRole;
-using core::lockstep::MergeTask;
-using core::lockstep::Outcome;
-using core::lockstep::Worker;
+using lockstep::Action;
+using lockstep::BaseRole;
+using lockstep::MergeTask;
+using lockstep::Outcome;
+using lockstep::Worker;
+using python_bridge::LockstepWorker;
 using runtime::Watchdog;
-using script::LockstepWorker;
 using Effect = protocol::Finding::Effect;
 using LockstepClass = nb::class_<LockstepWorker>;
 
@@ -27,7 +27,7 @@ using LockstepClass = nb::class_<LockstepWorker>;
 const nb::keep_alive<0, 1> kKeepsWorker;
 
 // The last assignment, and where the worker and the run are now.
-struct Position : core::lockstep::Assignment {
+struct Position : lockstep::Assignment {
   std::uint64_t invitation = 0;
   std::uint64_t next_step = 0;
   std::uint64_t run_epoch = 0;  // It is 2^63 when the training is over.
@@ -36,7 +36,7 @@ struct Position : core::lockstep::Assignment {
 // The script's thread works on this copy without the worker's mutex.
 struct OpenMerge : MergeTask {
   std::uint32_t depth = 0;
-  std::vector<core::lockstep::DeltaReader> readers = {};
+  std::vector<lockstep::DeltaReader> readers = {};
 };
 
 void bind_enums(nb::module_& module) {
@@ -108,7 +108,8 @@ void bind_position(nb::module_& module) {
                        "The last assignment, and where the worker and the run are now.")
       .def_ro("step", &Position::step)
       .def_prop_ro(
-          "mode", [](const Position& self) { return std::string(report::to_string(self.mode)); },
+          "mode",
+          [](const Position& self) { return std::string(monitoring::to_string(self.mode)); },
           nb::sig("def mode(self) -> typing.Literal['alone', 'synchronous', 'local']"))
       .def_prop_ro(
           "parts",
@@ -333,7 +334,7 @@ void bind_step(LockstepClass& type) {
 }
 
 OpenMerge begin_merge(Worker& worker) {
-  const core::lockstep::ScriptState& script = worker.script();
+  const lockstep::ScriptState& script = worker.script();
   OpenMerge merge{script.merger.task(), script.layout.shape().depth};
   for (const MergeTask::Term& term : merge.terms)
     merge.readers.emplace_back(*term.delta, script.layout);

@@ -10,8 +10,8 @@ namespace {
 
 using protocol::Finding;
 using protocol::Hyperparameters;
-using script::PolicyWorker;
-using Answer = script::Exchange::Answer;
+using python_bridge::PolicyWorker;
+using Answer = python_bridge::Exchange::Answer;
 using Batch = std::pair<std::uint64_t, std::uint64_t>;  // Its first position, and their count.
 using PolicyClass = nb::class_<PolicyWorker>;
 

@@ -32,7 +32,7 @@ std::optional<std::string> read_status(const std::filesystem::path& file) {
   const auto until = std::chrono::steady_clock::now() + std::chrono::seconds(2);
   const auto is_late = [&](const std::string& status) {
     return runtime::is_main_script().has_value() && std::chrono::steady_clock::now() < until &&
-           report::field(parse_json_or_null(status, kLocalJson), "phase") == "starting";
+           monitoring::field(parse_json_or_null(status, kLocalJson), "phase") == "starting";
   };
   auto status = store::read_file(file.string());
   while (status && is_late(*status)) {
@@ -66,14 +66,14 @@ void bind_agent(nb::module_& module) {
   module.def(
       "report_out_of_memory",
       [](int to_agent, std::uint64_t samples) {
-        tell_agent(to_agent, core::agent::OutOfMemory{samples});
+        tell_agent(to_agent, cluster::OutOfMemory{samples});
       },
       "to_agent"_a, "samples"_a, "Tells the agent that a pass over this many samples did not fit.");
   module.def(
       "report_device_failure",
       [](int to_agent, const nb::bytes& error, std::uint64_t training, std::uint64_t step,
          std::uint64_t begin, std::uint64_t end) {
-        tell_agent(to_agent, core::agent::DeviceFailed{training, step, begin, end});
+        tell_agent(to_agent, cluster::DeviceFailed{training, step, begin, end});
         tell_agent(to_agent,
                    core::Stop{ExitCode::Failed, cat("its device has failed: ", string_of(error))});
       },

@@ -7,7 +7,7 @@
 
 #include "paceline/lockstep/audit/judge.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using nlohmann::json;
@@ -38,7 +38,7 @@ bool read_projections(AuditAttempt& attempt) {
 bool audit(const sync::Batching& batch, std::uint64_t& attempts) {
   using enum AuditDecision::Next;
   const protocol::Enroll script{.units = batch.samples};
-  const LockstepStats stats;
+  const core::LockstepStats stats;
   AuditJudge judge(script, stats, {});
   const AuditTeam team{WorkerId{0}, {{WorkerId{1}, 1}}, batch.samples, batch, true};
   AuditAttempt attempt(++attempts, team, false);
@@ -62,13 +62,13 @@ bool audit(const sync::Batching& batch, std::uint64_t& attempts) {
 }
 
 }  // namespace
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep
 
 int main(int count, char** words) {
   if (count != 3) return 2;
   const paceline::sync::Batching batch{
       .samples = std::stoull(words[1]), .min_part = std::stoull(words[2]), .prefers_pairs = true};
   std::uint64_t attempts = 0;
-  while (paceline::core::lockstep::audit(batch, attempts)) {
+  while (paceline::lockstep::audit(batch, attempts)) {
   }
 }

@@ -141,7 +141,8 @@ class Held final : public core::GradientSource {
 };
 
 Result<core::Sources> sources_of(const store::RunSpec& config) {
-  const auto factory = train::native_sources(config.model.name, config.data.name, config.data.path);
+  const auto factory =
+      trainers::native_sources(config.model.name, config.data.name, config.data.path);
   if (!factory) return fail(factory.error());
   return (*factory)(config.run.seed);
 }
@@ -165,9 +166,9 @@ int main(int argc, char** argv) {
     auto source = std::move(sources->gradients);
     if (exists(folder / "../../record"))
       source = std::make_unique<Recorder>(std::move(source), folder / "gradients");
-    const train::DataSource& data = *train::find_data(config.data.name).value();
+    const trainers::DataSource& data = *trainers::find_data(config.data.name).value();
     return runtime::WorkerParts{std::make_unique<Held>(std::move(source), folder / "../../hold"),
-                                data.train_samples, train::describe_inputs(data)};
+                                data.train_samples, trainers::describe_inputs(data)};
   };
   return runtime::run_worker(folder, static_cast<std::uint32_t>(std::stoul(argv[3])), make_worker);
 }

@@ -37,7 +37,7 @@ class CheckedHosts : public Engine {
       this->fail(rollback_checker_.see(this->topology_.site_of(pid), *this->newest_stats()));
   }
 
-  std::optional<Pid> spawn(Site site, const core::agent::Spawn& child) override {
+  std::optional<Pid> spawn(Site site, const cluster::Spawn& child) override {
     const std::optional<Pid> pid = Engine::spawn(site, child);
     if (pid) this->fail(host_checker_.see_start(*pid, child));
     return pid;
@@ -85,7 +85,7 @@ class CheckedHosts : public Engine {
   bool is_too_early_to_kill(Pid pid) const {
     const Role role = this->node_of(pid).role;
     return (role == Role::Coordinator || role == Role::Server) &&
-           this->hosts_.map(this->topology_.site_of(pid)).stage == core::agent::Stage::New;
+           this->hosts_.map(this->topology_.site_of(pid)).stage == cluster::Stage::New;
   }
 
   // Pauses, stops or kills the process. A Stop delivers `request`.

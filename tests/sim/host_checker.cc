@@ -9,7 +9,7 @@ namespace paceline::sim {
 HostChecker::HostChecker(const World& world, const TestScenario& scenario, const Topology& topology)
     : world_(world), scenario_(scenario), topology_(topology), views_(scenario.sites()) {}
 
-std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& committed) {
+std::string HostChecker::see_map(Site site, const cluster::ClusterMap& committed) {
   View& view = views_[site];
   has_lost_main_ |= committed.main_worker != 0 || !committed.host_of(worker_node({0}));
   if (is_forked_ || view.stamp == committed.stamp) return {};
@@ -22,9 +22,9 @@ std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& commi
       on_generation(newest_, topology_.site_of_key(committed.find(committed.leader)->offer.key));
     newest_ = committed;
   }
-  const auto could_lead = [&](const core::agent::Host& host) {
+  const auto could_lead = [&](const cluster::Host& host) {
     return host.id != committed.leader && host.votes && !host.offer.address.empty() &&
-           host.presence == core::agent::Presence::Active;
+           host.presence == cluster::Presence::Active;
   };
   has_no_successor_ |= committed.stopping &&
                        committed.stopping->exit_code == ExitCode::Terminated &&
@@ -37,15 +37,15 @@ std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& commi
   return cat("invariant 11: two different maps are committed as version ", version);
 }
 
-std::string HostChecker::see_leader(Site site, const core::agent::ClusterMap& committed) {
-  const core::agent::Host* const leader = committed.find(committed.leader);
+std::string HostChecker::see_leader(Site site, const cluster::ClusterMap& committed) {
+  const cluster::Host* const leader = committed.find(committed.leader);
   const bool leads = leader != nullptr && leader->offer.key == key_of(site);
   views_[site].is_alone = leads && std::ranges::any_of(committed.hosts, [](const auto& host) {
-                            return host.votes && host.presence == core::agent::Presence::Lost;
+                            return host.votes && host.presence == cluster::Presence::Lost;
                           });
   if (std::exchange(views_[site].leads, leads) || !leads) return {};
   // The other one of two hosts may have gone on alone and grown, which this host cannot know.
-  const core::agent::Host* const self =
+  const cluster::Host* const self =
       maps_.empty() ? nullptr : maps_.begin()->second.find_key(key_of(site));
   if (self != nullptr && self->votes)
     return cat("invariant 11: ", key_of(site),
@@ -54,7 +54,7 @@ std::string HostChecker::see_leader(Site site, const core::agent::ClusterMap& co
   return {};
 }
 
-std::string HostChecker::see_start(Pid pid, const core::agent::Spawn& spawn) {
+std::string HostChecker::see_start(Pid pid, const cluster::Spawn& spawn) {
   if (spawn.node == kCoordinator) terms_[pid] = spawn.coordinator.term;
   if (spawn.node.role != Role::Worker) return {};
   Script& script =

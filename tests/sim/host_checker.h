@@ -25,8 +25,8 @@ class HostChecker {
   // All arguments outlive the checker.
   HostChecker(const World& world, const TestScenario& scenario, const Topology& topology);
 
-  std::string see_map(Site site, const core::agent::ClusterMap& committed);
-  std::string see_start(Pid pid, const core::agent::Spawn& spawn);
+  std::string see_map(Site site, const cluster::ClusterMap& committed);
+  std::string see_start(Pid pid, const cluster::Spawn& spawn);
   void see_end(Pid pid, bool is_fault, const std::string& cause);
   std::string see_send(Pid pid, const protocol::Message& message);
   void see_trouble(Site site, Time until);  // The host may seem lost until then.
@@ -34,7 +34,7 @@ class HostChecker {
   void see_lost_main() { has_lost_main_ = true; }
   void see_lost_majority() { has_lost_majority_ = true; }
   // Called with the previous map when a leader begins a new generation.
-  std::function<void(const core::agent::ClusterMap&, Site leader)> on_generation;
+  std::function<void(const cluster::ClusterMap&, Site leader)> on_generation;
 
   bool is_forked() const { return is_forked_; }  // Each of two hosts has gone on alone.
   // A fault has taken more hosts than the run must survive.
@@ -50,7 +50,7 @@ class HostChecker {
 
  private:
   struct View {
-    std::optional<core::agent::Stamp> stamp;
+    std::optional<cluster::Stamp> stamp;
     bool needs_majority = false;
     bool leads = false;
     bool is_alone = false;  // It leads, and has given up the other one of two hosts.
@@ -62,17 +62,17 @@ class HostChecker {
     std::optional<std::string> unfair_end = {};  // Null while the script runs, and after a fault.
   };
 
-  std::string see_leader(Site site, const core::agent::ClusterMap& committed);
+  std::string see_leader(Site site, const cluster::ClusterMap& committed);
 
   const World& world_;
   const TestScenario& scenario_;
   const Topology& topology_;
   std::vector<View> views_;
-  std::map<std::uint64_t, core::agent::ClusterMap> maps_;  // By version.
-  std::map<Pid, std::uint64_t> terms_;                     // The term of each coordinator.
-  std::optional<Pid> committer_;  // The last process that committed training.
+  std::map<std::uint64_t, cluster::ClusterMap> maps_;  // By version.
+  std::map<Pid, std::uint64_t> terms_;                 // The term of each coordinator.
+  std::optional<Pid> committer_;                       // The last process that committed training.
   std::map<std::pair<Site, std::uint32_t>, Script> scripts_;
-  core::agent::ClusterMap newest_;
+  cluster::ClusterMap newest_;
   bool is_forked_ = false;
   bool has_lost_majority_ = false;
   bool has_no_successor_ = false;

@@ -24,26 +24,25 @@ bool HostFaults::can_lose(Site site) const {
   const auto stays = [&](Site each) {
     return each != site && hosts_.runs(each) && !going_.contains(each);
   };
-  const auto survives = [&](const core::agent::ClusterMap& map, bool counts_newcomers) {
+  const auto survives = [&](const cluster::ClusterMap& map, bool counts_newcomers) {
     int balance = 0;
     bool has_leader = false;
-    for (const core::agent::Host& host : map.hosts) {
-      const bool is_new = host.is_trusted && host.presence == core::agent::Presence::Active;
+    for (const cluster::Host& host : map.hosts) {
+      const bool is_new = host.is_trusted && host.presence == cluster::Presence::Active;
       if (!host.votes && !(counts_newcomers && is_new)) continue;
       const Site its = topology_.site_of_key(host.offer.key);
       balance += stays(its) ? 1 : -1;
       has_leader = has_leader || (host.votes && stays(its) && topology_.is_reachable(its));
     }
     // On the way from one voter to three, a map with two voters survives no loss.
-    const auto voters = std::ranges::count_if(map.hosts, &core::agent::Host::votes);
+    const auto voters = std::ranges::count_if(map.hosts, &cluster::Host::votes);
     if (map.needs_majority && voters < 3 && map.hosts.size() >= 3) return false;
     const bool is_pair = balance == 0 && map.hosts.size() == 2 && scenario_.sites() == 2;
     return has_leader && (balance > 0 || (is_pair && (scenario_.agent.both_go_on || site != 0)));
   };
   for (Site each = 0; each < scenario_.sites(); ++each) {
     if (!hosts_.runs(each)) continue;
-    for (const core::agent::ClusterMap* it :
-         {&hosts_.map(each), &hosts_.agent_at(each).latest_map()}) {
+    for (const cluster::ClusterMap* it : {&hosts_.map(each), &hosts_.agent_at(each).latest_map()}) {
       if (!survives(*it, false) || !survives(*it, true)) return false;
     }
   }
@@ -86,7 +85,7 @@ void HostFaults::inject(const HostFault& fault) {
   const Site site = fault.site.value_or(hosts_.leader().value_or(0));
   if (fault.kind == Reboot) return reboot(fault, site);
   if (hosts_.end() || !hosts_.runs(site)) return;
-  const auto ignore = [](const core::agent::Reply&) {};
+  const auto ignore = [](const cluster::Reply&) {};
   if (fault.kind == Save) return hosts_.ask({}, core::SaveNow{}, ignore);
   if (fault.kind == Pause) {
     children_.note(site, cat("is paused for ", fixed(to_seconds(fault.length), 3), " s"));
@@ -105,7 +104,7 @@ void HostFaults::inject(const HostFault& fault) {
   going_.insert(site);
   if (fault.kind == Leave) return hosts_.signal(site, ExitCode::Terminated, "SIGTERM");
   checker_.see_trouble(site, Time::max());
-  if (fault.kind == Remove) return hosts_.ask({}, core::agent::Remove{key_of(site)}, ignore);
+  if (fault.kind == Remove) return hosts_.ask({}, cluster::Remove{key_of(site)}, ignore);
   checker_.see_loss(site);
   hosts_.switch_off(site);
 }

@@ -41,7 +41,7 @@ class HostsDrawer {
     scenario_.hosts.assign(machines, {.link = LinkOptions{.latency = up_to(milliseconds(2))}});
     scenario_.run.workers = machines;
     draw_options();
-    core::agent::Options& agent = scenario_.agent;
+    cluster::Options& agent = scenario_.agent;
     agent.rejoin_timeout = scenario_.run.timeouts.rejoin = seconds(40);
     scenario_.run.timeouts.start = seconds(120);
     const Duration start = seconds(5) + up_to(seconds(35));
@@ -95,7 +95,7 @@ class HostsDrawer {
 
   // These follow store/run_spec.cc. An agent ends a process that has waited for too long.
   void draw_options() {
-    core::agent::Options& agent = scenario_.agent;
+    cluster::Options& agent = scenario_.agent;
     core::Timeouts& timeouts = scenario_.run.timeouts;
     agent.election_timeout = seconds(1) + up_to(seconds(2));
     agent.lost_after = timeouts.silence = seconds(6) + up_to(seconds(9));
@@ -176,7 +176,7 @@ TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration m
   const Duration length = min_length + Duration{rng.between(0, Duration(seconds(20)).count())};
   add(scenario, length);
   scenario.limit = std::chrono::minutes(30);
-  core::ps::CoordinatorOptions& run = scenario.run;
+  parameter_server::CoordinatorOptions& run = scenario.run;
   const std::uint64_t steps = 8 + rng.below(25);  // For each worker, roughly.
   run.code.clear();
   run.servers = static_cast<std::uint32_t>(1 + rng.below(3));
@@ -249,7 +249,7 @@ TestScenario draw_shared_disk(std::uint64_t seed) {
   const auto hosts = static_cast<Site>(3 + rng.below(4));
   const std::uint64_t stragglers = rng.below(hosts < 5 ? 2 : 3);
   TestScenario scenario{{.seed = seed, .parameter_count = 12, .dataset_size = 0}};
-  core::ps::CoordinatorOptions& run = scenario.run;
+  parameter_server::CoordinatorOptions& run = scenario.run;
   run.workers = run.quorum.machines = scenario.agent.min_machines = hosts;
   run.code = cat("frc:s=", stragglers);
   run.batch_size = 2;
@@ -323,7 +323,7 @@ TestScenario draw_freezes(std::uint64_t seed) {
   TestScenario scenario{{.seed = seed, .parameter_count = 12}};
   for (Site site = 0; site < hosts; ++site)
     scenario.hosts.push_back({.link = LinkOptions{.latency = up_to(milliseconds(3))}});
-  core::ps::CoordinatorOptions& run = scenario.run;
+  parameter_server::CoordinatorOptions& run = scenario.run;
   run.workers = run.quorum.machines = scenario.agent.min_machines = hosts;
   run.servers = static_cast<std::uint32_t>(1 + rng.below(2));
   run.code = cat(rng.chance(1, 2) ? "frc" : "crc", ":s=", s);
@@ -367,7 +367,7 @@ TestScenario draw_stalls(std::uint64_t seed) {
     scenario.speeds.push_back({.step = step, .jitter = 0.05});
     scenario.hosts.push_back({.link = LinkOptions{.latency = up_to(milliseconds(3))}});
   }
-  core::ps::CoordinatorOptions& run = scenario.run;
+  parameter_server::CoordinatorOptions& run = scenario.run;
   run.workers = run.quorum.machines = scenario.agent.min_machines = hosts;
   run.servers = static_cast<std::uint32_t>(1 + rng.below(2));
   run.samples = 40 * hosts * run.batch_size;
@@ -401,7 +401,7 @@ TestScenario draw_partitioned(std::uint64_t seed) {
   if (seed % 8 == 0) return draw_shared_disk(seed);
   Rng rng = Rng(seed).stream("partitioned data");
   TestScenario scenario{{.seed = seed, .parameter_count = 12}};
-  core::ps::CoordinatorOptions& run = scenario.run;
+  parameter_server::CoordinatorOptions& run = scenario.run;
   run = draw_sound_workers(seed).run;
   const bool has_reboots = rng.chance(1, 4);
   const Duration length = seconds((has_reboots ? 40 : 5) + rng.below(20));

@@ -30,7 +30,7 @@ PACELINE_ENUM(Compression, Float32, BFloat16, Sparse, Int8, Int4, LowRank)
 PACELINE_ENUM(optim::LrScale, PerSample, PerUpdate, SqrtWorkers)
 PACELINE_ENUM(optim::MomentumScale, None, Backdated)
 PACELINE_ENUM(optim::ScheduleName, Constant, Cosine)
-PACELINE_ENUM(core::ps::StreamUnit, Samples, Batches)
+PACELINE_ENUM(parameter_server::StreamUnit, Samples, Batches)
 PACELINE_ENUM(core::Transport, Auto, Collective, Tls)
 PACELINE_ENUM(Fault::Kind, Kill, Pause, BreakLink, Twin, Stop, Hang)
 PACELINE_ENUM(HostFault::Kind, SwitchOff, Pause, Leave, Remove, Save, Reboot)
@@ -42,15 +42,15 @@ PACELINE_STRUCT(optim::Schedule, name, warmup)
 PACELINE_STRUCT(core::Timeouts, silence, hang, server, workers, save, start, rejoin)
 PACELINE_STRUCT(core::QuorumOptions, machines, timeout)
 PACELINE_STRUCT(core::CheckpointOptions, every, every_samples)
-PACELINE_STRUCT(core::ps::EvaluationOptions, enabled, every_samples, target_accuracy,
+PACELINE_STRUCT(parameter_server::EvaluationOptions, enabled, every_samples, target_accuracy,
                 stop_at_target)
-PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, stream_unit,
+PACELINE_STRUCT(parameter_server::CoordinatorOptions, workers, servers, seed, samples, stream_unit,
                 batch_size, optimizer, lr, lr_scale, momentum_scale, schedule, evaluation, timeouts,
                 quorum, code, data_partitions, checkpoints, compression, compression_rank,
                 takes_over)
-PACELINE_STRUCT(core::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
+PACELINE_STRUCT(paceline::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
                 must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
-PACELINE_STRUCT(core::agent::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,
+PACELINE_STRUCT(cluster::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,
                 election_timeout, lost_after, minority_timeout, server_timeout, join_timeout,
                 rejoin_timeout, is_scheduled)
 PACELINE_STRUCT(Exponential, mean, min)

@@ -73,13 +73,13 @@ struct Setting {
   std::string folder;
   int steps = 1;
   float lr = 1;
-  train::Shape shape;
+  trainers::Shape shape;
   std::int64_t classes = 1;
   std::string model;
 };
 
 struct Made {
-  std::vector<train::NamedTensor> tensors;
+  std::vector<trainers::NamedTensor> tensors;
   std::function<void(bool)> set_training;
   std::function<torch::Tensor(const torch::Tensor&)> forward;
 };
@@ -87,12 +87,12 @@ struct Made {
 Made make(const Setting& setting) {
   if (setting.model == "own") {
     Own net(setting.shape.channels, setting.classes);
-    return {train::tensors_of(*net), [net](bool on) mutable { net->train(on); },
+    return {trainers::tensors_of(*net), [net](bool on) mutable { net->train(on); },
             [net](const torch::Tensor& x) mutable { return net->forward(x); }};
   }
   const auto layers =
-      train::find_model(setting.model).value()->layers(setting.shape, setting.classes).value();
-  const auto net = std::make_shared<train::CatalogModel>(layers, 1);
+      trainers::find_model(setting.model).value()->layers(setting.shape, setting.classes).value();
+  const auto net = std::make_shared<trainers::CatalogModel>(layers, 1);
   return {net->tensors(), [net](bool on) { net->set_training(on); },
           [net](const torch::Tensor& x) { return net->forward(x); }};
 }
@@ -112,7 +112,7 @@ void update(std::span<float> parameters, std::span<const float> gradient,
 void run(const Setting& setting) {
   torch::manual_seed(1);
   std::vector<float> pixels = read(setting.folder + "images.f32");
-  const train::Shape& shape = setting.shape;
+  const trainers::Shape& shape = setting.shape;
   const auto count = static_cast<std::int64_t>(pixels.size()) / shape.size();
   const torch::Tensor images =
       torch::from_blob(pixels.data(), {count, shape.channels, shape.height, shape.width});
@@ -120,20 +120,20 @@ void run(const Setting& setting) {
 
   const Made first = make(setting);
   const std::string given = setting.folder + "given.safetensors";
-  if (std::filesystem::exists(given)) train::load_tensors(first.tensors, given);
+  if (std::filesystem::exists(given)) trainers::load_tensors(first.tensors, given);
   torch::Tensor logits;
-  const auto source = train::make_source({.tensors = first.tensors,
-                                          .set_training = first.set_training,
-                                          .samples = static_cast<std::uint64_t>(count),
-                                          .loss =
-                                              [&](const torch::Tensor& indices) {
-                                                const torch::Tensor x =
-                                                    first.forward(images.index_select(0, indices));
-                                                if (!logits.defined()) logits = x.detach().clone();
-                                                return torch::cross_entropy_loss(
-                                                    x, labels.index_select(0, indices));
-                                              }})
-                          .value();
+  const auto source =
+      trainers::make_source(
+          {.tensors = first.tensors,
+           .set_training = first.set_training,
+           .samples = static_cast<std::uint64_t>(count),
+           .loss =
+               [&](const torch::Tensor& indices) {
+                 const torch::Tensor x = first.forward(images.index_select(0, indices));
+                 if (!logits.defined()) logits = x.detach().clone();
+                 return torch::cross_entropy_loss(x, labels.index_select(0, indices));
+               }})
+          .value();
   core::GradientTask task;
   for (std::uint64_t i = 0; i < static_cast<std::uint64_t>(count); ++i) task.samples.push_back(i);
   const MutablePayload parameters = HeapPool().take(source->parameter_count() * sizeof(float));
@@ -155,7 +155,7 @@ void run(const Setting& setting) {
   const auto path = store::write_checkpoint(setting.folder, save, "samples");
 
   const Made again = make(setting);
-  train::load_tensors(again.tensors, path.value().string());
+  trainers::load_tensors(again.tensors, path.value().string());
   again.set_training(false);
   const torch::NoGradGuard no_grad;
   const torch::Tensor measured = again.forward(images);

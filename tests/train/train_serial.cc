@@ -84,13 +84,13 @@ class Trainer {
 };
 
 Status run(const Setting& setting) {
-  const auto data = train::load_examples("fashion_mnist", "", train::Split::Train);
+  const auto data = trainers::load_examples("fashion_mnist", "", trainers::Split::Train);
   if (!data) return fail(data.error());
-  const auto test = train::load_examples("fashion_mnist", "", train::Split::Test);
+  const auto test = trainers::load_examples("fashion_mnist", "", trainers::Split::Test);
   if (!test) return fail(test.error());
-  const auto source = train::torch_source(setting.model, *data, setting.seed);
+  const auto source = trainers::torch_source(setting.model, *data, setting.seed);
   if (!source) return fail(source.error());
-  const auto evaluation = train::torch_evaluation(setting.model, *test);
+  const auto evaluation = trainers::torch_evaluation(setting.model, *test);
   if (!evaluation) return fail(evaluation.error());
   Trainer trainer(**source, setting);
 

@@ -38,7 +38,7 @@ std::string wrapped(std::string_view text, std::size_t indent) {
   return out;
 }
 
-void print_json(const nlohmann::ordered_json& value) { print(report::summary_text(value)); }
+void print_json(const nlohmann::ordered_json& value) { print(monitoring::summary_text(value)); }
 
 int report_error(const Error& raw, bool json) {
   const Error error{raw.code, printable_lines(raw.what), printable_lines(raw.fix),
@@ -46,7 +46,7 @@ int report_error(const Error& raw, bool json) {
   std::fflush(stdout);
   const std::string line = cat("paceline: ", to_string(error), "\n");
   std::fwrite(line.data(), 1, line.size(), stderr);
-  if (json) print_json(report::error_json(error));
+  if (json) print_json(monitoring::error_json(error));
   return to_int(exit_code_of(error));
 }
 

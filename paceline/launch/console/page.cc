@@ -33,8 +33,9 @@ Status check_page_token(const std::string& token) {
 
 }  // namespace
 
-Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page) {
-  monitor::DashboardOptions options{.token = std::string(trim(variable(kTokenVariable)))};
+Result<std::string> open_page(monitoring::Monitor& monitor,
+                              const std::optional<std::string>& page) {
+  monitoring::DashboardOptions options{.token = std::string(trim(variable(kTokenVariable)))};
   unsetenv(kTokenVariable);  // A script, or its tracker, may log its environment.
   if (page == "off") return "";
   if (page) {

@@ -60,7 +60,7 @@ class Display {
     page_ = address;
   }
 
-  void show_status(const report::Json& status) {
+  void show_status(const monitoring::Json& status) {
     const std::scoped_lock lock(mutex_);
     for (const std::string& alert : alerts_.news(status)) print_line(alert);
     blocks_.is_open() ? send_block(status) : print_progress(status);
@@ -75,26 +75,26 @@ class Display {
   }
 
   // If the supervisor is busy, the block is dropped. The next frame brings another one.
-  void send_block(const report::Json& status) {
+  void send_block(const monitoring::Json& status) {
     const auto size = os::terminal_size(os::kStandardError);
     if (!size) return;
     window_.columns = size->columns;
     window_.rows = size->rows;
-    const bool is_over = report::text(status, "phase") == "done";
+    const bool is_over = monitoring::text(status, "phase") == "done";
     const std::string block =
-        (is_over ? "" : join(report::status_block(status, page_, window_), "\n")) + "\n";
+        (is_over ? "" : join(monitoring::status_block(status, page_, window_), "\n")) + "\n";
     os::send_message(blocks_, block);
   }
 
   // The log of a long run stays short, and a run that makes no steps adds nothing to it.
-  void print_progress(const report::Json& status) {
+  void print_progress(const monitoring::Json& status) {
     using namespace std::chrono_literals;
-    if (report::text(status, "phase") != "training") return;
+    if (monitoring::text(status, "phase") != "training") return;
     const Clock::time_point now = Clock::now();
     if (!next_line_) next_line_ = now + 5s;
-    const auto batches = report::number(status, "batches");
+    const auto batches = monitoring::number(status, "batches");
     if (now < *next_line_ || batches == batches_) return;
-    const std::string line = report::progress_line(status);
+    const std::string line = monitoring::progress_line(status);
     if (line.empty()) return;
     print_line(line);
     batches_ = batches;
@@ -102,9 +102,9 @@ class Display {
   }
 
   std::mutex mutex_;
-  report::AlertFilter alerts_;
+  monitoring::AlertFilter alerts_;
   os::Fd blocks_;  // Socket to the Relay, if there is one.
-  report::Window window_;
+  monitoring::Window window_;
   std::string page_;
   std::optional<Clock::time_point> next_line_;
   std::optional<double> batches_;  // Batches done when the last line was printed.
@@ -137,7 +137,7 @@ void notify(const std::string& text) { notify_about(text, {}); }
 void notify_about(const std::string& text, core::Topic topic) {
   Display::instance().notify(text, topic);
 }
-void show_status(const report::Json& status) { Display::instance().show_status(status); }
+void show_status(const monitoring::Json& status) { Display::instance().show_status(status); }
 void show_page(const std::string& address) { Display::instance().show_page(address); }
 
 }  // namespace paceline::launch

@@ -23,7 +23,7 @@ void notify(const std::string& text);
 // Like notify(), but prints nothing if an alert has already reported the topic.
 void notify_about(const std::string& text, core::Topic topic);
 // Shows the status of a frame, and prints its new alerts.
-void show_status(const report::Json& status);
+void show_status(const monitoring::Json& status);
 // Adds the address of the run's dashboard to the block.
 void show_page(const std::string& address);
 

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A small attempt uses only the start of the batch, where the script puts samples that differ in
 // label and length. It takes two micro-batches, or else three times the smallest part, so that its
@@ -197,4 +197,4 @@ std::vector<std::vector<Reading>> AuditAttempt::complete() const {
   return sets;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 #include "paceline/lockstep/audit/readings.h"
 #include "paceline/lockstep/planner/limits.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The workers of an audit, and what their script allows.
 struct AuditTeam {
@@ -99,4 +99,4 @@ class AuditAttempt {
   std::uint32_t windows_ = 0;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

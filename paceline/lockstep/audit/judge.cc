@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using FindingEffect = protocol::Finding::Effect;
@@ -256,4 +256,4 @@ std::string AuditJudge::steps_in_doubt() const {
   return cat(". Steps ", shared->begin + 1, " to ", shared->begin + shared->count, " are in doubt");
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

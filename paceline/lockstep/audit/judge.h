@@ -9,7 +9,7 @@
 #include "paceline/lockstep/audit/attempt.h"
 #include "paceline/lockstep/planner/planner_input.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // What follows from an attempt.
 struct AuditDecision {
@@ -39,7 +39,8 @@ struct AuditDecision {
 class AuditJudge {
  public:
   // With `is_exact` the user accepts no small error, and with `must_split` wants parts in any case.
-  AuditJudge(const protocol::Enroll& script, const LockstepStats& stats, const UserChoices& user)
+  AuditJudge(const protocol::Enroll& script, const core::LockstepStats& stats,
+             const UserChoices& user)
       : script_(script), stats_(stats), user_(user) {}
 
   // What the audits have seen of arithmetic below float32.
@@ -83,7 +84,7 @@ class AuditJudge {
   std::string steps_in_doubt() const;
 
   const protocol::Enroll& script_;
-  const LockstepStats& stats_;
+  const core::LockstepStats& stats_;
   UserChoices user_;
   std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
   double harmless_error_ = 0;    // Error of small parts for which the real parts were close.
@@ -96,4 +97,4 @@ class AuditJudge {
   int retries_ = 0;   // Attempts of this audit that have shown nothing.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

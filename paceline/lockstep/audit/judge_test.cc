@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace judge_test {
 
 using enum AuditDecision::Next;
@@ -40,7 +40,7 @@ class Judging : public ::testing::Test {
   }
 
   const protocol::Enroll script{.units = 16};
-  const LockstepStats stats;
+  const core::LockstepStats stats;
   AuditJudge judge{script, stats, {}};
 };
 
@@ -62,4 +62,4 @@ TEST_F(Judging, ARefusalGivesTheErrorOfRealPartsAndTheOptionThatSlices) {
 }
 
 }  // namespace judge_test
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using Field = std::vector<float> protocol::Projection::Entry::*;
@@ -259,4 +259,4 @@ std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batch
   return {{0, first * unit}, {first * unit, size - first * unit}};
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

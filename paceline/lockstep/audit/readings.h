@@ -22,7 +22,7 @@
 //   g(CBC) + g(AAC). Each sample keeps its position and its kernels, so the limit stays tight.
 // - One dithers each product of g(ABC), and so measures how far rounding moves this gradient. That
 //   is the limit for what a swap cannot show: the effects of size, padding and worker.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A forward and backward pass that only serves an audit. One worker computes some positions of the
 // audited batch with the audited weights, and sends a projection of the gradient.
@@ -81,4 +81,4 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
 // the audit would miss a wrong weighting.
 std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,7 +4,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace readings_test {
 
 using enum Reading::Role;
@@ -102,4 +102,4 @@ TEST(Readings, PartsCoverTheBatchAndObeyItsRules) {
 }
 
 }  // namespace readings_test
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -9,7 +9,7 @@
 #include "paceline/lockstep/planner/limits.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Decides when audits are due. The first audit must end before the workers share a step. It cannot
 // find all faults: a loss term may be zero at the start, or a callback may switch it on later. So
@@ -80,4 +80,4 @@ class AuditSchedule {
   bool has_doubt_ = false;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -12,7 +12,7 @@
 #include "paceline/core/failures.h"
 #include "paceline/protocol/codec.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kTick = std::chrono::milliseconds(250);
@@ -22,7 +22,7 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
     return fail(Code::InvalidArgument, std::move(what),
                 "start the same script with the same arguments and data on all machines");
   };
-  if (Status agrees = check_agreement(own, run); !agrees) return agrees;
+  if (Status agrees = core::check_agreement(own, run); !agrees) return agrees;
   if (own.units != run.units) {
     return differs(cat("its batches have ", own.units, " samples, the run's have ", run.units));
   }
@@ -33,11 +33,11 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
   return {};
 }
 
-Stop deserted_stop(const RunStats& stats, const Phases& phases) {
-  Stop stop = failed_stop("no worker is left", StopCause::NoWorkerLeft);
+core::Stop deserted_stop(const core::RunStats& stats, const Phases& phases) {
+  core::Stop stop = core::failed_stop("no worker is left", core::StopCause::NoWorkerLeft);
   if (phases.current().training > 0) {
     stop.why += " that can reach the script's current phase";
-    stop.cause = StopCause::PhaseLost;
+    stop.cause = core::StopCause::PhaseLost;
   }
   if (!stats.failures.empty() && stats.failures.back().node.role == Role::Worker)
     stop.why += cat("; ", to_string(stats.failures.back().node), ": ", stats.failures.back().text);
@@ -45,8 +45,8 @@ Stop deserted_stop(const RunStats& stats, const Phases& phases) {
 }
 
 template <typename Message>
-bool sends(const Output& output) {
-  const auto* send = std::get_if<Send>(&output);
+bool sends(const core::Output& output) {
+  const auto* send = std::get_if<core::Send>(&output);
   return send != nullptr && std::holds_alternative<Message>(send->message);
 }
 
@@ -54,17 +54,18 @@ void keep_for_later(Member& held, const protocol::Message& message) {
   if (const auto* report = std::get_if<protocol::Report>(&message)) held.report = *report;
   if (std::holds_alternative<protocol::Goodbye>(message)) held.is_leaving = true;
   const auto* finding = std::get_if<protocol::Finding>(&message);
-  if (finding != nullptr && held.findings.size() < kMaxFindings) held.findings.push_back(*finding);
+  if (finding != nullptr && held.findings.size() < core::kMaxFindings)
+    held.findings.push_back(*finding);
 }
 
 }  // namespace
 
-Outputs Coordinator::step(Time now, const Input& input) {
-  Outputs outputs;
+core::Outputs Coordinator::step(Time now, const core::Input& input) {
+  core::Outputs outputs;
   run_.out.begin(now, outputs);
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
   // After a freeze, the queued inputs follow LeaseRenewed. The run decides nothing before them.
-  if (!is_finished_ && !std::holds_alternative<LeaseRenewed>(input)) advance();
+  if (!is_finished_ && !std::holds_alternative<core::LeaseRenewed>(input)) advance();
   stepped_ = now;
   run_.metrics.set_time(now);
   // Send the Commits last. A Commit wakes a script, which may take the CPU core from this process,
@@ -76,22 +77,22 @@ Outputs Coordinator::step(Time now, const Input& input) {
   return outputs;
 }
 
-void Coordinator::on(const Started&) {
+void Coordinator::on(const core::Started&) {
   startup_.begin();
   recorded_ = run_.out.now();
-  run_.out.emit(SetTimer{TimerId::Tick, run_.out.now() + kTick});
+  run_.out.emit(core::SetTimer{core::TimerId::Tick, run_.out.now() + kTick});
 }
 
 // ---- workers ----
 
-void Coordinator::on(const Received& received) {
+void Coordinator::on(const core::Received& received) {
   const NodeId from = received.from;
   const protocol::Message& message = received.message;
   if (std::holds_alternative<protocol::Ping>(message)) run_.out.send(from, protocol::Pong{});
   if (from.role != Role::Worker) return;
   const WorkerId worker{from.index};
   // Its host is lost, or the news of it has not come yet. The worker enrolls on each new link.
-  if (!run_.machines.is_present(worker)) return run_.out.emit(Disconnect{from});
+  if (!run_.machines.is_present(worker)) return run_.out.emit(core::Disconnect{from});
   if (run_.liveness.is_banned(worker)) {
     if (std::holds_alternative<protocol::Enroll>(message))
       run_.out.send(from, protocol::Expelled{0, "it has broken the protocol too often"});
@@ -120,18 +121,18 @@ void Coordinator::from_member(WorkerId worker, const protocol::Message& message,
   const NodeId node = worker_node(worker);
   if (const auto* ping = std::get_if<protocol::Ping>(&message)) {
     // A worker that hangs loses its rounds at once. It stays until the run has its replica.
-    std::optional<Failure> hang = hangs_.take(worker, ping->activity);
+    std::optional<core::Failure> hang = hangs_.take(worker, ping->activity);
     if (!hang) return;
     run_.liveness.note(std::move(*hang));
     training_->members().mark_leaving(worker);
     training_->scheduler().drop(worker);
   } else if (const auto* failed = std::get_if<protocol::Failed>(&message)) {
-    remove(worker, failure_of(node, FailureCause::Error, failed->why));
+    remove(worker, core::failure_of(node, core::FailureCause::Error, failed->why));
   } else if (!training_->receive(worker, message, payload)) {
     const std::string why =
         cat("its message ", protocol::name_of(message), " does not fit the run");
     run_.out.send(node, protocol::Expelled{0, why});
-    remove(worker, failure_of(node, FailureCause::Error, why));
+    remove(worker, core::failure_of(node, core::FailureCause::Error, why));
     run_.liveness.count_violation(worker);
   }
 }
@@ -168,7 +169,8 @@ void Coordinator::follow_phases() {
     run_.metrics.end_phase();
     run_.findings.begin_phase();
     run_.progress.begin_phase(phases_.current().step, arrived.at(*first).script.units);
-    run_.out.log(Level::Info, cat("the script begins a new phase at step ", run_.progress.step()));
+    run_.out.log(core::Level::Info,
+                 cat("the script begins a new phase at step ", run_.progress.step()));
     script_.reset();
     enroll(*first, arrived.extract(*first).mapped());
     if (!script_) return finish({ExitCode::Failed, "the run has refused the script's new phase"});
@@ -180,7 +182,7 @@ void Coordinator::follow_phases() {
                 training_ ? training_->ends().is_complete : is_first_term);
   stop_awaiting_outsiders();
   if (!phases_.failure()) return;
-  const Stop stop = failed_stop(*phases_.failure(), StopCause::PhaseLost);
+  const core::Stop stop = core::failed_stop(*phases_.failure(), core::StopCause::PhaseLost);
   training_ || !is_first_term ? end(stop) : finish(stop);
 }
 
@@ -193,11 +195,11 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   if (const Status admitted = admit(script); !admitted) {
     const std::string why = to_string(admitted.error());
     // The worker's own host shows the reason too.
-    run_.out.log(run_.roster.is_remote(worker) ? Level::Warning : Level::Info,
-                 cat("refused ", to_string(node), ": ", why), about(node));
+    run_.out.log(run_.roster.is_remote(worker) ? core::Level::Warning : core::Level::Info,
+                 cat("refused ", to_string(node), ": ", why), core::about(node));
     return run_.out.send(node, protocol::Expelled{0, why});
   }
-  note_profile(run_.metrics.for_alerts(), run_.out, worker, script.profile, script_->profile);
+  core::note_profile(run_.metrics.for_alerts(), run_.out, worker, script.profile, script_->profile);
   training_->members().enroll(worker, script);
   training_->scheduler().note_newcomer();
   if (decisions_) run_.out.send(node, protocol::Decisions{}, decisions_);
@@ -213,15 +215,16 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   if (floats == 0 || floats >= protocol::kMaxFloats) {
     return fail(Code::InvalidArgument, "its model is empty or too large");
   }
-  RunHistory& history = run_.options.history;
+  core::RunHistory& history = run_.options.history;
   std::optional<Replica> first;
   if (history.resume && phase_of(*history.resume).order() == phases_.current().order()) {
-    if (Status ok = check_resume(*history.resume, script.profile, script.untrained); !ok) return ok;
+    if (Status ok = core::check_resume(*history.resume, script.profile, script.untrained); !ok)
+      return ok;
     Result<Replica> replica = from_checkpoint(*history.resume, script);
     if (!replica && history.term == 0) return fail(replica.error());
     if (replica) first = std::move(*replica);
-    note_edits(run_.metrics.for_alerts(), run_.out, *history.resume, script.profile,
-               script.untrained);
+    core::note_edits(run_.metrics.for_alerts(), run_.out, *history.resume, script.profile,
+                     script.untrained);
     history.resume = nullptr;
   }
   script_ = script;
@@ -232,7 +235,7 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   return {};
 }
 
-void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
+void Coordinator::remove(WorkerId worker, std::optional<core::Failure> failure) {
   phases_.forget(worker);
   const Member* const member = run_.roster.find(worker);
   if (member == nullptr) return;
@@ -240,35 +243,36 @@ void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
   training_->scheduler().remove(worker, std::move(failure));
 }
 
-void Coordinator::on(const PeerDown& down) {
+void Coordinator::on(const core::PeerDown& down) {
   if (down.node.role != Role::Worker) return;
   const WorkerId worker{down.node.index};
   early_.erase(worker);
-  remove(worker, failure_of(down.node, FailureCause::Connection, down.why));
+  remove(worker, core::failure_of(down.node, core::FailureCause::Connection, down.why));
   if (down.refused && run_.machines.is_present(worker)) run_.liveness.count_violation(worker);
 }
 
-void Coordinator::on(const ProcessDied& died) {
+void Coordinator::on(const core::ProcessDied& died) {
   if (died.node.role != Role::Worker || died.node.index >= run_.liveness.ranks()) return;
   const WorkerId worker{died.node.index};
   // The news may overtake the end of the link, or come after the next process has enrolled.
   const bool is_failure = died.signal != 0 || died.exit_code != 0;
   if (run_.roster.find(worker) != nullptr || phases_.find(worker) != nullptr)
-    run_.out.emit(Disconnect{died.node});
-  remove(worker, is_failure
-                     ? std::optional(failure_of(died.node, FailureCause::Connection, died.cause))
-                     : std::nullopt);
+    run_.out.emit(core::Disconnect{died.node});
+  remove(worker, is_failure ? std::optional(core::failure_of(
+                                  died.node, core::FailureCause::Connection, died.cause))
+                            : std::nullopt);
   run_.liveness.died(died);
   if (!died.returns) startup_.quorum().ended(worker);
 }
 
-void Coordinator::on(const MachinesChanged& changed) {
-  const Machines::Change change = run_.machines.update(changed.machines);
+void Coordinator::on(const core::MachinesChanged& changed) {
+  const core::Machines::Change change = run_.machines.update(changed.machines);
   for (const WorkerId worker : change.gone) {
     early_.erase(worker);
     const NodeId node = worker_node(worker);
-    remove(worker, failure_of(node, FailureCause::Connection, "the run has lost its machine"));
-    run_.out.emit(Disconnect{node});
+    remove(worker,
+           core::failure_of(node, core::FailureCause::Connection, "the run has lost its machine"));
+    run_.out.emit(core::Disconnect{node});
   }
   run_.liveness.update(change);
   for (const WorkerId worker : change.fresh) {
@@ -281,22 +285,23 @@ void Coordinator::on(const MachinesChanged& changed) {
 // ---- time ----
 
 // The coordinator was frozen since its last step. No wait counts that time.
-void Coordinator::on(const LeaseRenewed&) {
+void Coordinator::on(const core::LeaseRenewed&) {
   const Duration frozen = run_.out.now() - stepped_;
   startup_.postpone(frozen);
   if (shutdown_) shutdown_->postpone(frozen);
   run_.links.repeat_probes();
 }
 
-void Coordinator::on(const TimerFired& fired) {
-  if (fired.id != TimerId::Tick) return;
-  run_.out.emit(SetTimer{TimerId::Tick, run_.out.now() + kTick});
+void Coordinator::on(const core::TimerFired& fired) {
+  if (fired.id != core::TimerId::Tick) return;
+  run_.out.emit(core::SetTimer{core::TimerId::Tick, run_.out.now() + kTick});
   const double replica_bytes =
       script_ ? kReplicaOverModel * static_cast<double>(model_bytes_of(*script_)) : 0;
   for (const WorkerId worker : run_.liveness.tick(replica_bytes)) {
-    remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
-                              cat("was silent for ", seconds_text(run_.options.timeouts.silence))));
-    run_.out.emit(Disconnect{worker_node(worker)});
+    remove(worker,
+           core::failure_of(worker_node(worker), core::FailureCause::Silence,
+                            cat("was silent for ", seconds_text(run_.options.timeouts.silence))));
+    run_.out.emit(core::Disconnect{worker_node(worker)});
   }
   run_.links.start_probes();
   if (!startup_.is_over() || !training_) return;
@@ -317,7 +322,7 @@ void Coordinator::end_if_stalled() {
     const WorkerId main = run_.roster.main();
     const bool is_main_away = !run_.roster.find(main) && !run_.liveness.is_gone(main);
     if (!is_main_away) return end({ExitCode::Ok, "the scripts have ended"});
-    return end(failed_stop("the main worker does not answer after the last step"));
+    return end(core::failed_stop("the main worker does not answer after the last step"));
   }
   const std::vector<WorkerId> left = run_.roster.present();
   const bool are_quarantined =
@@ -326,8 +331,8 @@ void Coordinator::end_if_stalled() {
       are_quarantined ? "the only worker that is left has computed corrupt gradients"
                       : "the memory of the workers that are left is too small for a batch, "
                         "and this script cannot compute a batch in several iterations";
-  Stop stop = left.empty() ? deserted_stop(run_.stats, phases_)
-                           : failed_stop(cat(problem, ". Add a machine, and resume"));
+  core::Stop stop = left.empty() ? deserted_stop(run_.stats, phases_)
+                                 : core::failed_stop(cat(problem, ". Add a machine, and resume"));
   stop.why += cat(". The run has waited for ", seconds_text(stalled));
   end(std::move(stop));
 }
@@ -368,7 +373,7 @@ void Coordinator::advance_deserted() {
         end({ExitCode::Ok, "the scripts have ended"});
         return advance_shutdown();
       case Remedy::Fail: {
-        Stop stop = deserted_stop(run_.stats, phases_);
+        core::Stop stop = deserted_stop(run_.stats, phases_);
         stop.why += rejoin_.advice();
         end(std::move(stop));
         return advance_shutdown();
@@ -397,43 +402,44 @@ WorkStage Coordinator::work_stage() const {
   return phases_.current().training == 0 ? WorkStage::FirstTraining : WorkStage::LaterTraining;
 }
 
-void Coordinator::on(const StopRequested& request) {
-  const Stop stop{
-      .exit_code = request.exit_code, .why = request.why, .cause = StopCause::Requested};
-  if (shutdown_ && is_forced_stop(shutdown_->reason(), stop)) return finish(forced_stop());
+void Coordinator::on(const core::StopRequested& request) {
+  const core::Stop stop{
+      .exit_code = request.exit_code, .why = request.why, .cause = core::StopCause::Requested};
+  if (shutdown_ && core::is_forced_stop(shutdown_->reason(), stop))
+    return finish(core::forced_stop());
   if (!has_trained() && !(startup_.is_over() && stop.exit_code == ExitCode::Ok))
     return finish(stop);
   if (shutdown_) shutdown_->overrule(stop);
   end(stop);
 }
 
-void Coordinator::end(Stop reason) {
+void Coordinator::end(core::Stop reason) {
   if (shutdown_) return;
-  run_.out.log(Level::Info, cat("training ends: ", reason.why));
+  run_.out.log(core::Level::Info, cat("training ends: ", reason.why));
   shutdown_.emplace(run_, std::move(reason));
-  run_.metrics.set_phase(Phase::Finishing);
+  run_.metrics.set_phase(core::Phase::Finishing);
   if (training_) training_->wind_down(Training::StopMode::Drain);
 }
 
-void Coordinator::finish(const Stop& stop) {
+void Coordinator::finish(const core::Stop& stop) {
   if (std::exchange(is_finished_, true)) return;
   if (run_.progress.has_begun()) run_.metrics.write_line();
-  run_.metrics.set_phase(Phase::Done, is_failure(stop.exit_code) ? stop.why : "");
+  run_.metrics.set_phase(core::Phase::Done, is_failure(stop.exit_code) ? stop.why : "");
   for (WorkerId worker{0}; worker.value < run_.liveness.ranks(); ++worker.value) {
     run_.liveness.give_up(worker);
     run_.out.send(worker_node(worker), protocol::Finish{stop.exit_code, stop.why});
   }
-  run_.out.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Error,
+  run_.out.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Error,
                cat("the run ends: ", stop.why));
   run_.out.emit(stop);
 }
 
-void Coordinator::on(const Saved& saved) {
+void Coordinator::on(const core::Saved& saved) {
   if (training_) training_->replication().snapshots.written(saved);
 }
 
-void Coordinator::on(const SaveNow&) {
+void Coordinator::on(const core::SaveNow&) {
   if (training_) training_->replication().snapshots.want_checkpoint();
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -11,7 +11,7 @@
 #include "paceline/lockstep/coordinator/shutdown.h"
 #include "paceline/lockstep/coordinator/startup.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Leads a run of a script in lockstep. Each worker holds the whole model, so no server is
 // needed. But somebody must decide who trains which samples, and which steps count. Otherwise
@@ -24,20 +24,20 @@ class Coordinator {
  public:
   Coordinator(Options options, BufferPool& pool) : run_(std::move(options), pool) {}
 
-  Outputs step(Time now, const Input& input);
-  const RunStats& stats() const { return run_.stats; }
+  core::Outputs step(Time now, const core::Input& input);
+  const core::RunStats& stats() const { return run_.stats; }
 
  private:
-  void on(const Started&);
-  void on(const Received& received);
-  void on(const PeerDown& down);
-  void on(const TimerFired& fired);
-  void on(const ProcessDied& died);
-  void on(const MachinesChanged& changed);
-  void on(const StopRequested& request);
-  void on(const Saved& saved);
-  void on(const SaveNow&);
-  void on(const LeaseRenewed&);
+  void on(const core::Started&);
+  void on(const core::Received& received);
+  void on(const core::PeerDown& down);
+  void on(const core::TimerFired& fired);
+  void on(const core::ProcessDied& died);
+  void on(const core::MachinesChanged& changed);
+  void on(const core::StopRequested& request);
+  void on(const core::Saved& saved);
+  void on(const core::SaveNow&);
+  void on(const core::LeaseRenewed&);
   template <typename Other>
   void on(const Other&) {}
 
@@ -49,7 +49,7 @@ class Coordinator {
   void follow_phases();
   void stop_awaiting_outsiders();
   Status admit(const protocol::Enroll& script);
-  void remove(WorkerId worker, std::optional<Failure> failure);
+  void remove(WorkerId worker, std::optional<core::Failure> failure);
   void advance();
   void advance_deserted();
   void advance_shutdown();
@@ -58,15 +58,15 @@ class Coordinator {
   bool has_gathered() { return startup_.is_over() && !phases_.is_gathering(); }
   // The workers of an earlier coordinator have a model, which must be saved.
   bool has_trained() const { return run_.progress.has_begun() || run_.options.history.term > 0; }
-  void end(Stop reason);
-  void finish(const Stop& stop);
+  void end(core::Stop reason);
+  void finish(const core::Stop& stop);
   void end_if_stalled();
 
   RunState run_;
   Startup startup_{run_};
   Phases phases_{run_};
-  RejoinWait rejoin_{run_.options.timeouts, run_.machines};
-  HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.metrics.for_alerts()};
+  core::RejoinWait rejoin_{run_.options.timeouts, run_.machines};
+  core::HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.metrics.for_alerts()};
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
   std::optional<Training> training_;        // Null until `script_` is known. One for each phase.
   std::optional<Shutdown> shutdown_;
@@ -77,4 +77,4 @@ class Coordinator {
   bool is_finished_ = false;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -3,28 +3,28 @@
 #include "paceline/base/random.h"
 #include "tests/fixtures/core/testing.h"
 
-namespace paceline::core::lockstep::coordinator_test {
+namespace paceline::lockstep::coordinator_test {
 
-using namespace testing;
+using namespace core::testing;
 
 // The first machine is switched off, and the coordinator now runs beside worker 2.
 class TakeoverTest : public ::testing::Test {
  protected:
-  static std::vector<Machine> machines(bool is_first_present) {
+  static std::vector<core::Machine> machines(bool is_first_present) {
     return {{.workers = 1, .is_present = is_first_present},
             {.first_worker = 1, .workers = 1, .id = 1},
             {.first_worker = 2, .workers = 1, .is_local = true, .id = 2}};
   }
-  void take_over(bool is_first_present, std::shared_ptr<const Checkpoint> saved = nullptr) {
+  void take_over(bool is_first_present, std::shared_ptr<const core::Checkpoint> saved = nullptr) {
     Options options{.machines = machines(is_first_present),
                     .history = {.resume = std::move(saved), .term = 1}};
     coordinator_.emplace(std::move(options), pool_);
-    step(Started{});
+    step(core::Started{});
   }
-  void step(const Input& input) {
-    const Outputs outputs = coordinator_->step(now_, input);
+  void step(const core::Input& input) {
+    const core::Outputs outputs = coordinator_->step(now_, input);
     if (const auto stop = stop_of(outputs)) exit_code_ = stop->exit_code;
-    for (const Send& send : all_of<Send>(outputs)) {
+    for (const core::Send& send : all_of<core::Send>(outputs)) {
       if (std::holds_alternative<protocol::Finish>(send.message)) ++finished_;
       if (std::holds_alternative<protocol::FetchReplica>(send.message)) fetched_ = send.to;
       if (std::holds_alternative<protocol::Probe>(send.message)) step(from(send.to, send.message));
@@ -42,7 +42,7 @@ class TakeoverTest : public ::testing::Test {
   Time first_step_or_end(Time until = seconds(60)) {
     while (!coordinator_->stats().training && !exit_code_ && now_ < until) {
       now_ += milliseconds(250);
-      step(TimerFired{TimerId::Tick});
+      step(core::TimerFired{core::TimerId::Tick});
     }
     return now_;
   }
@@ -59,7 +59,7 @@ class TakeoverTest : public ::testing::Test {
 TEST_F(TakeoverTest, AScriptThatDiffersFromTheCheckpointDoesNotDefineTheRun) {
   const protocol::Enroll first{.tensors = {{"w", {10}}}, .untrained = "other weights", .units = 4};
   const Replica replica{{.step = 5, .trained = {{0, 20}}}, pool_.take(10 * sizeof(float))};
-  take_over(false, std::make_shared<Checkpoint>(to_checkpoint(replica, first, 0)));
+  take_over(false, std::make_shared<core::Checkpoint>(to_checkpoint(replica, first, 0)));
   enroll(2);
   EXPECT_THAT(refused_, ::testing::ElementsAre(2));
 }
@@ -80,9 +80,9 @@ TEST_F(TakeoverTest, TakesOnlyTheFirstDecisionsFromAnotherWorkerThanTheMainOne) 
   enroll(1);
   const auto copies_sent = [&](std::uint32_t rank) {
     const Payload record = copy_of(std::as_bytes(std::span("record")), pool_);
-    const Outputs outputs =
+    const core::Outputs outputs =
         coordinator_->step(now_, from(worker_node({rank}), protocol::Decisions{}, record));
-    return std::ranges::count(all_of<Send>(outputs), record, &Send::payload);
+    return std::ranges::count(all_of<core::Send>(outputs), record, &core::Send::payload);
   };
   EXPECT_EQ(copies_sent(1), 1);
   EXPECT_EQ(copies_sent(2), 0);
@@ -107,8 +107,8 @@ TEST_F(TakeoverTest, WaitsOnlyBrieflyForAMachineThatStillCountsAsPresent) {
 
 TEST_F(TakeoverTest, FailsIfTheScriptsHaveEndedAndNobodyHasTheirModel) {
   take_over(false);
-  step(StopRequested{ExitCode::Ok, "the script has ended"});
-  for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
+  step(core::StopRequested{ExitCode::Ok, "the script has ended"});
+  for (const std::uint32_t rank : {1U, 2U}) step(core::ProcessDied{.node = worker_node({rank})});
   EXPECT_EQ(exit_code_, std::nullopt) << "the first machine may still bring it";
   first_step_or_end();
   EXPECT_EQ(exit_code_, ExitCode::Failed);
@@ -116,10 +116,10 @@ TEST_F(TakeoverTest, FailsIfTheScriptsHaveEndedAndNobodyHasTheirModel) {
 
 TEST_F(TakeoverTest, FetchesTheModelOfAMachineThatIsBackLongAfterItsScriptHasEnded) {
   take_over(false);
-  step(StopRequested{ExitCode::Ok, "the script has ended"});
-  for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
+  step(core::StopRequested{ExitCode::Ok, "the script has ended"});
+  for (const std::uint32_t rank : {1U, 2U}) step(core::ProcessDied{.node = worker_node({rank})});
   first_step_or_end(seconds(10));
-  step(MachinesChanged{machines(true)});
+  step(core::MachinesChanged{machines(true)});
   enroll(0);
   first_step_or_end(seconds(16));
   EXPECT_EQ(exit_code_, std::nullopt);
@@ -128,15 +128,15 @@ TEST_F(TakeoverTest, FetchesTheModelOfAMachineThatIsBackLongAfterItsScriptHasEnd
 
 TEST_F(TakeoverTest, WithoutWorkersWaitsALimitedTimeForALostMachine) {
   take_over(false);
-  for (const std::uint32_t rank : {1U, 2U}) step(ProcessDied{.node = worker_node({rank})});
-  EXPECT_NEAR(to_seconds(first_step_or_end()), to_seconds(Timeouts{}.workers), 1);
+  for (const std::uint32_t rank : {1U, 2U}) step(core::ProcessDied{.node = worker_node({rank})});
+  EXPECT_NEAR(to_seconds(first_step_or_end()), to_seconds(core::Timeouts{}.workers), 1);
   EXPECT_EQ(exit_code_, ExitCode::Failed);
 }
 
 TEST_F(TakeoverTest, DoesNotWaitForAWorkerToStartOnceTheRunEnds) {
   take_over(true);
-  step(StopRequested{ExitCode::Ok, "the script has ended"});
-  EXPECT_EQ(first_step_or_end(), Timeouts{}.silence);
+  step(core::StopRequested{ExitCode::Ok, "the script has ended"});
+  EXPECT_EQ(first_step_or_end(), core::Timeouts{}.silence);
   EXPECT_EQ(exit_code_, ExitCode::Failed);
 }
 
@@ -147,7 +147,7 @@ TEST_F(TakeoverTest, DoesNotTellAWorkerThatLeavesThatTheRunIsOver) {
   step(from(worker_node({2}), protocol::Goodbye{}));
   enroll(1);
   first_step_or_end();
-  EXPECT_EQ(coordinator_->stats().workers[2].state, WorkerStats::State::Out);
+  EXPECT_EQ(coordinator_->stats().workers[2].state, core::WorkerStats::State::Out);
   EXPECT_EQ(finished_, 0);
 }
 
@@ -163,21 +163,21 @@ class TwoMachinesTest : public ::testing::Test {
                                  .must_split = true,
                                  .history = {.term = 1}},
                          pool_);
-    step(Started{});
+    step(core::Started{});
     enroll(worker_node({0}));
     enroll(remote_);
   }
-  Outputs step(const Input& input) {
-    Outputs outputs = coordinator_->step({}, input);
-    for (const Send& send : all_of<Send>(outputs)) {
+  core::Outputs step(const core::Input& input) {
+    core::Outputs outputs = coordinator_->step({}, input);
+    for (const core::Send& send : all_of<core::Send>(outputs)) {
       if (std::holds_alternative<protocol::Probe>(send.message)) step(from(send.to, send.message));
       if (const auto* assign = std::get_if<protocol::Assign>(&send.message)) round_ = assign->round;
     }
     return outputs;
   }
   template <typename Message>
-  bool causes(const Input& input) {
-    return std::ranges::any_of(all_of<Send>(step(input)), [](const Send& send) {
+  bool causes(const core::Input& input) {
+    return std::ranges::any_of(all_of<core::Send>(step(input)), [](const core::Send& send) {
       return std::holds_alternative<Message>(send.message);
     });
   }
@@ -193,7 +193,7 @@ class TwoMachinesTest : public ::testing::Test {
 
   const NodeId remote_ = worker_node({1});
   HeapPool pool_;
-  std::vector<Machine> machines_;
+  std::vector<core::Machine> machines_;
   std::optional<Coordinator> coordinator_;
   std::uint64_t round_ = 0;
 };
@@ -203,12 +203,12 @@ TEST_F(TwoMachinesTest, AWorkerThatBreaksTheProtocolThreeTimesStaysOut) {
   ASSERT_TRUE(causes<protocol::Expelled>(from(remote_, protocol::Offer{{round_, 99}})));
   for (const bool is_unreadable : {false, false, false, true, true}) {
     ASSERT_TRUE(enroll(remote_));
-    step(PeerDown{remote_, "the link broke", is_unreadable});
+    step(core::PeerDown{remote_, "the link broke", is_unreadable});
   }
   EXPECT_FALSE(enroll(remote_));
-  EXPECT_EQ(coordinator_->stats().workers[1].state, WorkerStats::State::Out);
+  EXPECT_EQ(coordinator_->stats().workers[1].state, core::WorkerStats::State::Out);
   machines_[1].id = 2;
-  step(MachinesChanged{machines_});
+  step(core::MachinesChanged{machines_});
   EXPECT_TRUE(enroll(remote_)) << "another host has got the rank";
 }
 
@@ -216,13 +216,13 @@ TEST_F(TwoMachinesTest, OnlyATrustedMainWorkerGetsTheResultsOfAnEvaluation) {
   for (const bool is_trusted : {true, false}) {
     begin(is_trusted);
     const Payload result = copy_of(std::as_bytes(std::span("result")), pool_);
-    const Input input = from(worker_node({0}), protocol::SharedEvaluation{}, result);
+    const core::Input input = from(worker_node({0}), protocol::SharedEvaluation{}, result);
     EXPECT_EQ(causes<protocol::SharedEvaluation>(input), is_trusted);
   }
 }
 
 // Returns something that a broken worker could say after this round.
-Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, BufferPool& pool) {
+core::Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, BufferPool& pool) {
   const auto below = [&](std::uint64_t limit) { return rng.next() % limit; };
   const auto near = [&](std::uint64_t usual) { return below(12) > 0 ? usual : below(usual + 3); };
   const auto zeros = [&](std::size_t bytes) {
@@ -253,7 +253,7 @@ Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, BufferPool&
       return from(node, protocol::Chunk{below(6)}, zeros(40));
     case 10:
     case 11:
-      return TimerFired{TimerId::Tick};
+      return core::TimerFired{core::TimerId::Tick};
     case 12:
       return below(8) > 0 ? from(node, protocol::Begun{round.round})
                           : from(node, protocol::Goodbye{});
@@ -280,13 +280,14 @@ TEST(Coordinator, SurvivesNonsenseAndDecidesNothingByItsStatistics) {
     protocol::Assign round;
     for (int i = 0; i < 600; ++i) {
       const NodeId node = worker_node({static_cast<std::uint32_t>(rng.next() % 3)});
-      const Input input = i == 0 ? Started{} : nonsense(rng, node, round, pool);
-      const_cast<RunStats&>(forgetful.stats()) = {.lockstep = LockstepStats{},
-                                                  .workers = {{}, {}, {}}};
-      const auto sent = all_of<Send>(usual.step(i * milliseconds(30), input));
-      const auto others = all_of<Send>(forgetful.step(i * milliseconds(30), input));
-      ASSERT_TRUE(std::ranges::equal(sent, others, {}, &Send::message, &Send::message)) << seed;
-      for (const Send& send : sent) {
+      const core::Input input = i == 0 ? core::Started{} : nonsense(rng, node, round, pool);
+      const_cast<core::RunStats&>(forgetful.stats()) = {.lockstep = core::LockstepStats{},
+                                                        .workers = {{}, {}, {}}};
+      const auto sent = all_of<core::Send>(usual.step(i * milliseconds(30), input));
+      const auto others = all_of<core::Send>(forgetful.step(i * milliseconds(30), input));
+      ASSERT_TRUE(std::ranges::equal(sent, others, {}, &core::Send::message, &core::Send::message))
+          << seed;
+      for (const core::Send& send : sent) {
         if (!std::holds_alternative<protocol::Assign>(send.message)) continue;
         round = std::get<protocol::Assign>(send.message);
         ++rounds;
@@ -296,4 +297,4 @@ TEST(Coordinator, SurvivesNonsenseAndDecidesNothingByItsStatistics) {
   EXPECT_GT(rounds, 50);
 }
 
-}  // namespace paceline::core::lockstep::coordinator_test
+}  // namespace paceline::lockstep::coordinator_test

@@ -1,6 +1,6 @@
 #include "paceline/lockstep/coordinator/desertion.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 std::vector<Remedy> remedies_for(StartStage start, WorkStage work) {
   std::vector<Remedy> remedies;
@@ -18,4 +18,4 @@ std::vector<Remedy> remedies_for(StartStage start, WorkStage work) {
   return remedies;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

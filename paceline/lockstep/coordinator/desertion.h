@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <vector>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A run is deserted if it has no worker, and no agent starts one again. This file decides whether
 // such a run waits or ends. A run that ends too soon loses a model that is on its way back.
@@ -38,4 +38,4 @@ enum class Remedy : std::uint8_t {
 // Invariant: the last remedy always applies.
 std::vector<Remedy> remedies_for(StartStage start, WorkStage work);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

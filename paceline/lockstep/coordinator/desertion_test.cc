@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep::desertion_test {
+namespace paceline::lockstep::desertion_test {
 
 TEST(DesertionTest, ARunWaitsOnlyForMachinesThatCanHelp) {
   using enum StartStage;
@@ -29,4 +29,4 @@ TEST(DesertionTest, ARunWaitsOnlyForMachinesThatCanHelp) {
     EXPECT_EQ(remedies_for(row.start, row.work), row.remedies) << "row " << &row - rows.data();
 }
 
-}  // namespace paceline::core::lockstep::desertion_test
+}  // namespace paceline::lockstep::desertion_test

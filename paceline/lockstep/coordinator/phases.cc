@@ -11,7 +11,7 @@
 #include "paceline/lockstep/replica.h"
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kGather = std::chrono::seconds(10);
@@ -48,10 +48,12 @@ bool has_whole_replica(const Member& member, std::uint64_t result) {
 
 }  // namespace
 
-ScriptPhase phase_of(const Checkpoint& checkpoint) { return phase_in_start(checkpoint.start); }
+ScriptPhase phase_of(const core::Checkpoint& checkpoint) {
+  return phase_in_start(checkpoint.start);
+}
 
 Phases::Phases(const RunState& run) : run_(run) {
-  const RunHistory& history = run.options.history;
+  const core::RunHistory& history = run.options.history;
   if (history.term > 0 && history.before) current_ = phase_in_start(history.before->start);
   if (history.resume && phase_of(*history.resume).order() >= current_.order())
     current_ = phase_of(*history.resume);
@@ -99,7 +101,7 @@ std::map<WorkerId, Member> Phases::follow(WorkerId first,
     const Member& member = run_.roster.at(worker);
     if (member.state == MemberState::Current) expected_.insert(worker);
     if (is_receiving(worker) || member.catches_up()) {
-      run_.out.emit(Disconnect{worker_node(worker)});  // That ends its wait for the rest.
+      run_.out.emit(core::Disconnect{worker_node(worker)});  // That ends its wait for the rest.
     } else {
       outsiders_.emplace(worker, Outsider{member, member.script.phase});
     }
@@ -127,10 +129,10 @@ bool Phases::is_gathering() {
     if (member != nullptr && member->report && run_.links.is_known(worker)) return true;
     if (member == nullptr && !outsiders_.contains(worker)) return true;
     if (run_.out.now() - began_ < kGather) return false;
-    run_.out.log(Level::Warning,
+    run_.out.log(core::Level::Warning,
                  cat("worker ", worker, " stays out until its script reaches the ",
                      "phase that has begun at step ", current_.step),
-                 about(worker));
+                 core::about(worker));
     return true;
   });
   return !expected_.empty();
@@ -189,9 +191,9 @@ void Phases::dismiss(WorkerId worker) {
                    "finished phases");
     return;
   }
-  run_.out.log(run_.roster.is_remote(worker) ? Level::Warning : Level::Info,
-               cat("worker ", worker, " stays out. It ", why), about(worker));
+  run_.out.log(run_.roster.is_remote(worker) ? core::Level::Warning : core::Level::Info,
+               cat("worker ", worker, " stays out. It ", why), core::about(worker));
   run_.out.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -9,11 +9,11 @@
 
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 using protocol::ScriptPhase;
 
-ScriptPhase phase_of(const Checkpoint& checkpoint);
+ScriptPhase phase_of(const core::Checkpoint& checkpoint);
 
 // A script may unfreeze layers or train a second model, and its workers get there at different
 // times. Their vectors then have different layouts, and must not be averaged (ADR 21). This class
@@ -68,4 +68,4 @@ class Phases {
   std::optional<std::string> failure_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

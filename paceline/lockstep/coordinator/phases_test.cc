@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::phases_test {
+namespace paceline::lockstep::phases_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using PhasesTest = PartsTest;
 
@@ -18,4 +18,4 @@ TEST_F(PhasesTest, OnlyTheMainScriptLeadsTheRunIntoANewPhase) {
   EXPECT_EQ(phases.first_in_next(), kMain);
 }
 
-}  // namespace paceline::core::lockstep::phases_test
+}  // namespace paceline::lockstep::phases_test

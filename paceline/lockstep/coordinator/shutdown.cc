@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kLastRounds =
@@ -16,28 +16,29 @@ constexpr const char* kResultLost =
 
 }  // namespace
 
-void Shutdown::overrule(const Stop& reason) {
+void Shutdown::overrule(const core::Stop& reason) {
   if (needs_result()) reason_ = reason;
 }
 
-std::optional<Stop> Shutdown::advance(Training& training) {
+std::optional<core::Stop> Shutdown::advance(Training& training) {
   Snapshots& snapshots = training.replication().snapshots;
   if (!is_saving_) {
     if (!secure(training)) return std::nullopt;
     if (!snapshots.replica()) return reason_;
     if (needs_result() && is_result(run_.roster, snapshots.replica()->position))
       snapshots.drop_optimizer();
-    snapshots.write(needs_result() ? Save::When::Complete : Save::When::Stopped);
+    snapshots.write(needs_result() ? core::Save::When::Complete : core::Save::When::Stopped);
     is_saving_ = true;
   }
   return snapshots.is_writing() ? std::nullopt : std::optional(reason_);
 }
 
 // No agent starts a worker once the run ends, so a worker that is still missing has no model.
-std::optional<Stop> Shutdown::advance_without_script() const {
+std::optional<core::Stop> Shutdown::advance_without_script() const {
   if (!run_.liveness.is_deserted() && run_.out.now() - since_ < run_.options.timeouts.silence)
     return std::nullopt;
-  return has_missed_the_end() ? failed_stop(kResultLost, StopCause::ResultLost) : reason_;
+  return has_missed_the_end() ? core::failed_stop(kResultLost, core::StopCause::ResultLost)
+                              : reason_;
 }
 
 // Returns true if the coordinator will get no better replica.
@@ -65,10 +66,11 @@ bool Shutdown::secure(Training& training) {
   } else if (!is_secure || lacks_the_result(training)) {
     std::string problem =
         is_secure ? kResultLost : cat("no worker gave its model within ", seconds_text(waited));
-    overrule(failed_stop(problem, is_secure ? StopCause::ResultLost : StopCause::Other));
+    overrule(core::failed_stop(problem,
+                               is_secure ? core::StopCause::ResultLost : core::StopCause::Other));
     if (const auto& replica = training.replication().snapshots.replica())
       problem += cat("; the run saves that of step ", replica->position.step);
-    run_.out.log(Level::Warning, problem);
+    run_.out.log(core::Level::Warning, problem);
   }
   return true;
 }
@@ -97,4 +99,4 @@ bool Shutdown::lacks_the_result(Training& training) const {
   return count_of(copy->position.trained) < expected;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 #include "paceline/lockstep/coordinator/training.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Ends a run: it winds the rounds down, and saves the best replica. The model lives in the scripts,
 // so a run that just exited would lose it. But a script may hang. So the rounds first run out, then
@@ -16,18 +16,18 @@ namespace paceline::core::lockstep {
 // the reason does not change once the last checkpoint is being written.
 class Shutdown {
  public:
-  Shutdown(const RunState& run, Stop reason) : run_(run), reason_(std::move(reason)) {}
+  Shutdown(const RunState& run, core::Stop reason) : run_(run), reason_(std::move(reason)) {}
 
-  const Stop& reason() const { return reason_; }
+  const core::Stop& reason() const { return reason_; }
   bool is_saving() const { return is_saving_; }
   bool needs_result() const { return reason_.exit_code == ExitCode::Ok && !is_saving_; }
 
-  void overrule(const Stop& reason);  // Another reason replaces only an Ok.
+  void overrule(const core::Stop& reason);  // Another reason replaces only an Ok.
   void postpone(Duration frozen) { since_ += frozen; }
   void restart_clock() { since_ = run_.out.now(); }
   // These return how the run ends, or null while it must go on.
-  std::optional<Stop> advance(Training& training);
-  std::optional<Stop> advance_without_script() const;
+  std::optional<core::Stop> advance(Training& training);
+  std::optional<core::Stop> advance_without_script() const;
 
  private:
   bool secure(Training& training);
@@ -36,10 +36,10 @@ class Shutdown {
   bool lacks_the_result(Training& training) const;
 
   const RunState& run_;
-  Stop reason_;
+  core::Stop reason_;
   Time since_ = run_.out.now();
   std::uint64_t batches_ = run_.progress.batches();  // The model of a complete run must have them.
   bool is_saving_ = false;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

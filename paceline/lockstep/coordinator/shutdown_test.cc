@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::shutdown_test {
+namespace paceline::lockstep::shutdown_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using ShutdownTest = PartsTest;
 
@@ -15,7 +15,7 @@ TEST_F(ShutdownTest, ARunThatSavesAnOldReplicaHasFailed) {
   EXPECT_FALSE(shutdown.advance(training));
   wait(2 * run.options.timeouts.save);  // Nobody answers the fetch.
   shutdown.advance(training);
-  EXPECT_EQ(all_of<Save>(outputs).at(0).when, Save::When::Stopped);
+  EXPECT_EQ(all_of<core::Save>(outputs).at(0).when, core::Save::When::Stopped);
   EXPECT_EQ(shutdown.reason().exit_code, ExitCode::Failed);
 }
 
@@ -40,4 +40,4 @@ TEST_F(ShutdownTest, OnlyACompletedScriptGivesNoOptimizer) {
   EXPECT_EQ(fetched(ExitCode::Ok, 10), Kind::Result);
 }
 
-}  // namespace paceline::core::lockstep::shutdown_test
+}  // namespace paceline::lockstep::shutdown_test

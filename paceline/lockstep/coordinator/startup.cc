@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // Time within which the running workers of other hosts find a new coordinator.
@@ -15,13 +15,13 @@ constexpr Duration kRegather = std::chrono::seconds(2);
 // A machine that is still starting may be very slow. By default the first step waits only for those
 // that are ready within a few seconds. It does not wait for a machine across a long link, which is
 // calibrated while the others train (Scheduler::may_be_planned).
-QuorumOptions quorum_of(const Options& options) {
+core::QuorumOptions quorum_of(const Options& options) {
   constexpr Duration kTogether = std::chrono::seconds(3);
-  QuorumOptions quorum = options.quorum;
+  core::QuorumOptions quorum = options.quorum;
   const bool wants_all = choices_of(options).wants_all_workers() || !options.takes_over;
   if (wants_all) return quorum;
   quorum.grace = std::min(quorum.grace, kTogether);
-  quorum.max_round_trip = kLongRoundTrip;
+  quorum.max_round_trip = core::kLongRoundTrip;
   return quorum;
 }
 
@@ -31,7 +31,7 @@ Startup::Startup(const RunState& run) : run_(run), quorum_(quorum_of(run.options
 
 void Startup::begin() {
   began_ = run_.out.now();
-  reminder_ = Reminder(began_, kUsualStart);
+  reminder_ = core::Reminder(began_, core::kUsualStart);
 }
 
 void Startup::postpone(Duration frozen) {
@@ -75,13 +75,13 @@ bool Startup::has_regathered(bool is_ending) const {
 }
 
 // After another coordinator the workers are running already, so the wait is short.
-std::optional<Stop> Startup::advance(bool has_script, bool is_ending) {
+std::optional<core::Stop> Startup::advance(bool has_script, bool is_ending) {
   if (is_over_) return std::nullopt;
   if (awaits_a_machine()) {
     begin();
     return quorum_.await_workers(run_.out);
   }
-  const Timeouts& timeouts = run_.options.timeouts;
+  const core::Timeouts& timeouts = run_.options.timeouts;
   const std::vector<WorkerId> awaited = run_.liveness.awaited();
   const Duration waited = run_.out.now() - began_;
   const bool is_first = run_.options.history.term == 0;
@@ -97,17 +97,17 @@ std::optional<Stop> Startup::advance(bool has_script, bool is_ending) {
   std::vector<std::string> names;
   for (const WorkerId worker : awaited) names.push_back(to_string(worker_node(worker)));
   if (waited >= timeouts.start && !run_.liveness.is_deserted()) {
-    return Stop{ExitCode::Failed,
-                cat("not all processes had connected after ", seconds_text(waited), ": ",
-                    join(names), " missing; see logs/ of the run")};
+    return core::Stop{ExitCode::Failed,
+                      cat("not all processes had connected after ", seconds_text(waited), ": ",
+                          join(names), " missing; see logs/ of the run")};
   }
   if (!names.empty() && reminder_.is_due(run_.out.now())) {
-    run_.out.log(Level::Warning,
+    run_.out.log(core::Level::Warning,
                  cat("still waiting for ", join(names), " after ", seconds_text(waited), " (up to ",
                      seconds_text(limit), ")"),
-                 names.size() == 1 ? about(*awaited.begin()) : Topic{});
+                 names.size() == 1 ? core::about(*awaited.begin()) : core::Topic{});
   }
   return std::nullopt;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 #include "paceline/core/quorum.h"
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Decides when the first workers are there. A run that began with the first worker would soon need
 // a state transfer for each other one. After a takeover it could even go on from an old replica,
@@ -20,21 +20,21 @@ class Startup {
   bool awaits_a_machine() const;  // The first machine has no worker, and no other one has joined.
   // The script of another host defines the run, so this worker must wait for it.
   bool is_early(WorkerId worker) const;
-  Quorum& quorum() { return quorum_; }
+  core::Quorum& quorum() { return quorum_; }
 
   void begin();
   void postpone(Duration frozen);
   // Returns why the run must end, if too few workers have come in time.
-  std::optional<Stop> advance(bool has_script, bool is_ending);
+  std::optional<core::Stop> advance(bool has_script, bool is_ending);
 
  private:
   bool has_regathered(bool is_ending) const;
 
   const RunState& run_;
-  Quorum quorum_;
+  core::Quorum quorum_;
   Time began_{};
-  Reminder reminder_;
+  core::Reminder reminder_;
   bool is_over_ = false;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

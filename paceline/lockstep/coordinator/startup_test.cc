@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::startup_test {
+namespace paceline::lockstep::startup_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using StartupTest = PartsTest;
 
@@ -18,4 +18,4 @@ TEST_F(StartupTest, FrozenTimeCountsForNoDeadline) {
   EXPECT_TRUE(startup.advance(false, false));
 }
 
-}  // namespace paceline::core::lockstep::startup_test
+}  // namespace paceline::lockstep::startup_test

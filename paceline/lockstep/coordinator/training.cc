@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 Training::Training(RunState& run, const protocol::Enroll& script, std::optional<Replica> first)
     : run_(run), job_(script, run), replication_{run, job_, {run, job_.script, std::move(first)}} {
@@ -109,7 +109,7 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
 }
 
 void Training::take(WorkerId worker, const protocol::Goodbye&) {
-  run_.out.log(Level::Info, cat("worker ", worker, " leaves"));
+  run_.out.log(core::Level::Info, cat("worker ", worker, " leaves"));
   members_.mark_leaving(worker);
   rounds_.drain();
   if (job_.plan.shares.contains(worker)) rounds_.worker_leaves();
@@ -180,7 +180,7 @@ void Training::close_rounds() {
     wind_down(StopMode::Cancel);
   }
   for (const WorkerId id : members_.follow_guard())
-    scheduler_.expel(id, FailureCause::Outlier, {0, "its gradients were corrupt repeatedly"});
+    scheduler_.expel(id, core::FailureCause::Outlier, {0, "its gradients were corrupt repeatedly"});
   scheduler_.remove_dropouts();
 }
 
@@ -215,4 +215,4 @@ void Training::checkpoint_if_due() {
     replication_.transfers.renew();
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

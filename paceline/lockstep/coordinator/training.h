@@ -6,7 +6,7 @@
 #include "paceline/lockstep/coordinator/barrier/barrier.h"
 #include "paceline/lockstep/coordinator/recovery/repairs.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Leads one phase of a script (ADR 15). It passes each message to its part. While nothing changes,
 // the Scheduler assigns round after round. Otherwise the rounds run out, and the Barrier takes
@@ -55,4 +55,4 @@ class Training {
   std::optional<StopMode> stop_mode_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/optim/mean.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 Averager::Taken Averager::take(WorkerId worker, const protocol::Bucket& bucket,
                                const Payload& payload, Payload* sent) {
@@ -115,26 +115,26 @@ Payload Averager::average(const Terms& terms, const BucketFormat& format) {
   return pack_narrow(format, mean, types, pool_);
 }
 
-Outputs Aggregator::step(Time now, const Input& input) {
-  Outputs outputs;
+core::Outputs Aggregator::step(Time now, const core::Input& input) {
+  core::Outputs outputs;
   out_.begin(now, outputs);
-  if (const auto* received = std::get_if<Received>(&input)) {
+  if (const auto* received = std::get_if<core::Received>(&input)) {
     const auto* bucket = std::get_if<protocol::Bucket>(&received->message);
     if (bucket == nullptr || received->from.role != Role::Worker) return outputs;
     const WorkerId worker{received->from.index};
     if (averager_.take(worker, *bucket, received->payload) == Averager::Taken::Broken ||
         averager_.kept(worker) > kMaxWindow) {
-      out_.log(Level::Warning,
+      out_.log(core::Level::Warning,
                cat("worker ", worker, " has sent a bucket that does not fit, or too many"));
-      out_.emit(Disconnect{received->from});
+      out_.emit(core::Disconnect{received->from});
       averager_.forget(worker);
     }
-  } else if (const auto* down = std::get_if<PeerDown>(&input)) {
+  } else if (const auto* down = std::get_if<core::PeerDown>(&input)) {
     if (down->node.role == Role::Worker) averager_.forget({down->node.index});
-  } else if (const auto* request = std::get_if<StopRequested>(&input)) {
-    out_.emit(Stop{request->exit_code, request->why});
+  } else if (const auto* request = std::get_if<core::StopRequested>(&input)) {
+    out_.emit(core::Stop{request->exit_code, request->why});
   }
   return outputs;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

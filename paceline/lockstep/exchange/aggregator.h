@@ -7,7 +7,7 @@
 #include "paceline/core/outbox.h"
 #include "paceline/lockstep/exchange/packing.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Maximum number of buckets that a worker has under way to one aggregator. That bounds the
 // aggregator's memory, although it never learns the model's size.
@@ -22,7 +22,7 @@ inline constexpr std::size_t kMaxWindow = 32;
 //   (2) it keeps a worker's buckets only for the last attempt that the worker has sent.
 class Averager {
  public:
-  Averager(Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
+  Averager(core::Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
 
   enum class Taken : std::uint8_t { Kept, Averaged, Broken };  // Broken: the bucket does not fit.
   // With Averaged, `sent` gets the mean.
@@ -49,7 +49,7 @@ class Averager {
   static std::vector<Summand> forwarded(const Terms& terms, const BucketFormat& format);
   Payload average(const Terms& terms, const BucketFormat& format);
 
-  Outbox& out_;
+  core::Outbox& out_;
   BufferPool& pool_;
   std::map<Key, Terms> open_;
   std::map<WorkerId, Sender> senders_;
@@ -64,11 +64,11 @@ class Aggregator {
   explicit Aggregator(BufferPool& pool) : averager_(out_, pool) {}
   Aggregator(const Aggregator&) = delete;  // Its parts refer to each other.
 
-  Outputs step(Time now, const Input& input);
+  core::Outputs step(Time now, const core::Input& input);
 
  private:
-  Outbox out_;
+  core::Outbox out_;
   Averager averager_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include "paceline/lockstep/planner/spread.h"
 
-namespace paceline::core::lockstep::aggregator_test {
+namespace paceline::lockstep::aggregator_test {
 
 using ::testing::ElementsAre;
 using ::testing::IsEmpty;
@@ -19,10 +19,11 @@ struct Averaging : ::testing::Test {
     const Payload payload = pack({}, {&value, 1}, pool);
     last = payload;
     std::vector<std::pair<std::uint32_t, float>> means;
-    for (const Output& output : role.step({}, Received{worker_node({worker}), bucket, payload})) {
-      if (const auto* mean = std::get_if<Send>(&output))
+    for (const core::Output& output :
+         role.step({}, core::Received{worker_node({worker}), bucket, payload})) {
+      if (const auto* mean = std::get_if<core::Send>(&output))
         means.emplace_back(mean->to.index, floats(mean->payload)[0]);
-      has_disconnected = has_disconnected || std::holds_alternative<Disconnect>(output);
+      has_disconnected = has_disconnected || std::holds_alternative<core::Disconnect>(output);
     }
     return means;
   }
@@ -40,10 +41,11 @@ TEST_F(Averaging, EachOfTwoWorkersGetsJustTheOtherSparseMessage) {
   const Payload first = pack(format, values, pool, 1);
   const Payload second = pack(format, values, pool, 3);
   protocol::Bucket bucket{.weight = 1, .workers = 2, .format = format};
-  role.step({}, Received{worker_node({0}), bucket, first});
+  role.step({}, core::Received{worker_node({0}), bucket, first});
   bucket.weight = 3;
   const Payload mean =
-      std::get<Send>(role.step({}, Received{worker_node({1}), bucket, second})[1]).payload;
+      std::get<core::Send>(role.step({}, core::Received{worker_node({1}), bucket, second})[1])
+          .payload;
   EXPECT_LT(size_of(mean), size_of(first) + sparse::kBlockBytes);
   const Payload whole = pack_summands(summands_of(format, mean, second), pool);
   unpack(format, whole, values);
@@ -66,7 +68,7 @@ TEST_F(Averaging, AttemptsNeverMixAndLeaveNothingBehind) {
   EXPECT_THAT(send(0, {.weight = 3, .attempt = 1, .workers = 2}, 4), IsEmpty());
   EXPECT_THAT(send(1, {.weight = 1, .attempt = 1, .workers = 2}, 8),
               ElementsAre(Pair(0, 5), Pair(1, 5)));
-  role.step({}, PeerDown{worker_node({2}), "killed"});
+  role.step({}, core::PeerDown{worker_node({2}), "killed"});
   EXPECT_TRUE(last.expired() && of_the_old_attempt.expired() && of_the_dead.expired());
   EXPECT_FALSE(has_disconnected);
 }
@@ -90,8 +92,8 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
                     {server_node(0), server_node(1), server_node(2), server_node(3)}};
   const Tensor tensors[] = {{.name = "weights", .shape = {1000}}};
   const Layout layout = Layout(tensors).sliced(four.slicing).value();
-  Outputs outputs;
-  Outbox out;
+  core::Outputs outputs;
+  core::Outbox out;
   out.begin({}, outputs);
   AggregatorLinks links(out);
   links.keep({four.owners.begin(), four.owners.end()});
@@ -110,4 +112,4 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
   EXPECT_EQ(outputs.size(), 2U);
 }
 
-}  // namespace paceline::core::lockstep::aggregator_test
+}  // namespace paceline::lockstep::aggregator_test

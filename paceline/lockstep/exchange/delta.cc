@@ -5,7 +5,7 @@
 
 #include "paceline/base/finite.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 std::size_t stream_bytes(const BucketFormat& format, std::uint32_t groups) {
@@ -77,4 +77,4 @@ void DeltaWriter::close_bucket(const BucketFormat& format) {
   magnitude_.largest = is_finite(lossless) ? std::max(magnitude_.largest, largest) : HUGE_VALF;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

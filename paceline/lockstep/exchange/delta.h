@@ -9,7 +9,7 @@
 // A delta is one message of a merge, in the buckets in which it is sent. A script reads and writes
 // it as a stream: float32 values for the buffers, and then the blocks of compression/sparse.h for
 // the trained weights. Without groups, those are float32 values too.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct Delta {
   std::uint32_t groups = 0;
@@ -56,4 +56,4 @@ class DeltaWriter {
   sparse::Magnitude magnitude_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

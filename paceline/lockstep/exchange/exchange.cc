@@ -5,7 +5,7 @@
 
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // The number of buckets is a trade-off. The last mean returns one bucket's time after the upload
@@ -77,7 +77,7 @@ void AggregatorLinks::keep(const std::set<NodeId>& owners) {
   }
   for (const NodeId owner : owners) {
     if (owner == kCoordinator) continue;
-    if (dials_.try_emplace(owner, Dial{out_.now()}).second) out_.emit(Connect{owner, ""});
+    if (dials_.try_emplace(owner, Dial{out_.now()}).second) out_.emit(core::Connect{owner, ""});
   }
 }
 
@@ -86,7 +86,7 @@ void AggregatorLinks::on_up(NodeId node) {
 }
 
 void AggregatorLinks::close(NodeId node) {
-  if (dials_.erase(node) > 0) out_.emit(Disconnect{node});
+  if (dials_.erase(node) > 0) out_.emit(core::Disconnect{node});
 }
 
 bool AggregatorLinks::is_up(NodeId owner) const {
@@ -121,7 +121,8 @@ Encoder::Encoder(const protocol::Assign& round, Layout layout, protocol::Bucket 
       sent_(packed_),
       gathered_(packed_) {}
 
-void Encoder::ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) {
+void Encoder::ready(const Gradient& gradient, std::size_t offset, double weight,
+                    core::Outbox& out) {
   if (packed_ == 0) return;
   head.weight = weight;
   while (packed_ > 0 && layout_.bucket(packed_ - 1).begin >= offset) {
@@ -132,7 +133,7 @@ void Encoder::ready(const Gradient& gradient, std::size_t offset, double weight,
   send(out);
 }
 
-void Encoder::ready(std::vector<Payload> buckets, Outbox& out) {
+void Encoder::ready(std::vector<Payload> buckets, core::Outbox& out) {
   buckets_ = std::move(buckets);
   packed_ = 0;
   if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head));
@@ -140,7 +141,7 @@ void Encoder::ready(std::vector<Payload> buckets, Outbox& out) {
 }
 
 // A message without a link would be lost, so a bucket waits for the link to its owner.
-void Encoder::send(Outbox& out) {
+void Encoder::send(core::Outbox& out) {
   head.attempt = route_.attempt;
   head.workers = route_.workers;
   while (sent_ > packed_ && gathered_ - sent_ < window_) {
@@ -152,7 +153,7 @@ void Encoder::send(Outbox& out) {
   }
 }
 
-void Encoder::reroute(const protocol::Route& route, Outbox& out) {
+void Encoder::reroute(const protocol::Route& route, core::Outbox& out) {
   route_ = route;
   sent_ = gathered_ = layout_.buckets();
   has_mean_.assign(layout_.buckets(), false);
@@ -172,7 +173,7 @@ void Encoder::measure(const protocol::Mean& mean, const Payload& payload) {
   largest_mean_ = std::max(largest_mean_, magnitude_of(format, payload).largest);
 }
 
-void Encoder::note(const protocol::Mean& mean, Outbox& out) {
+void Encoder::note(const protocol::Mean& mean, core::Outbox& out) {
   has_mean_[mean.index] = true;
   while (gathered_ > 0 && has_mean_[gathered_ - 1]) --gathered_;
   if (gathered_ == 0 && is_spread(route_)) {
@@ -181,4 +182,4 @@ void Encoder::note(const protocol::Mean& mean, Outbox& out) {
   send(out);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

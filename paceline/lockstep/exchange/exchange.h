@@ -18,7 +18,7 @@
 // The vector is sent in buckets. So the first means come back while later buckets still go up, and
 // while the backward pass still computes them. The owners are aggregators on many hosts. In a small
 // run the coordinator owns all buckets. It then sees the exchange, and needs no Offer or Gathered.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The vector begins with a header, which belongs to the script: one float for each tensor, and one
 // more. The flat model follows. Bucket i belongs to slice i % slices() of stripe i / slices().
@@ -54,7 +54,7 @@ inline NodeId owner_of(const protocol::Route& route, std::uint32_t bucket) {
 // Keeps a worker's links to aggregators. A link that breaks is not dialled again by itself.
 class AggregatorLinks {
  public:
-  explicit AggregatorLinks(Outbox& out) : out_(out) {}
+  explicit AggregatorLinks(core::Outbox& out) : out_(out) {}
 
   void keep(const std::set<NodeId>& owners);  // Dials `owners`, and closes all other links.
   void on_up(NodeId node);
@@ -68,7 +68,7 @@ class AggregatorLinks {
     bool is_up = false;
   };
 
-  Outbox& out_;
+  core::Outbox& out_;
   std::map<NodeId, Dial> dials_;
 };
 
@@ -85,13 +85,14 @@ class Encoder {
 
   // The floats from `offset` on are final. The offset falls from call to call, and 0 completes the
   // vector. `weight` is the same in all calls.
-  void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out);
-  void ready(std::vector<Payload> buckets, Outbox& out);  // They are packed, and the head is whole.
-  void send(Outbox& out);                                 // Call it when a link has come up.
-  void reroute(const protocol::Route& route, Outbox& out);
+  void ready(const Gradient& gradient, std::size_t offset, double weight, core::Outbox& out);
+  void ready(std::vector<Payload> buckets,
+             core::Outbox& out);  // They are packed, and the head is whole.
+  void send(core::Outbox& out);   // Call it when a link has come up.
+  void reroute(const protocol::Route& route, core::Outbox& out);
   bool awaits(const protocol::Mean& mean) const;
   void measure(const protocol::Mean& mean, const Payload& payload);  // for Gathered::largest_mean
-  void note(const protocol::Mean& mean, Outbox& out);                // It must await this mean.
+  void note(const protocol::Mean& mean, core::Outbox& out);          // It must await this mean.
 
   const Payload& bucket(std::uint32_t index) const { return buckets_[index]; }
 
@@ -115,4 +116,4 @@ class Encoder {
   std::uint32_t gathered_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

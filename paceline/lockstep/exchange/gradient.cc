@@ -5,7 +5,7 @@
 #include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // Returns the last entry that begins at or before `offset`, or else the first one.
@@ -73,4 +73,4 @@ void Gradient::read_mean(std::size_t offset, std::span<float> tensor) const {
   }
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

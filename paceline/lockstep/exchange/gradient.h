@@ -6,7 +6,7 @@
 
 #include "paceline/lockstep/exchange/packing.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The types of a script's gradients, by the offset at which each type begins. The first is float32.
 using Precisions = std::map<std::size_t, Precision>;
@@ -46,4 +46,4 @@ class Gradient {
   std::map<std::size_t, Payload> means_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

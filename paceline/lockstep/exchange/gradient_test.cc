@@ -2,7 +2,7 @@
 
 #include <gmock/gmock.h>
 
-namespace paceline::core::lockstep::gradient_test {
+namespace paceline::lockstep::gradient_test {
 
 using ::testing::ElementsAre;
 
@@ -35,4 +35,4 @@ TEST(Gradient, ABlockHasTheTypeOfItsWeightsWhateverItsValues) {
   EXPECT_THAT(types, ElementsAre(Float32, Float16, Float32, BFloat16));
 }
 
-}  // namespace paceline::core::lockstep::gradient_test
+}  // namespace paceline::lockstep::gradient_test

@@ -7,7 +7,7 @@
 #include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // An aggregator never learns the model's size, so these bound what a peer can make it keep.
@@ -174,4 +174,4 @@ Payload ErrorFeedback::pack(const BucketFormat& format, std::span<float> values,
   return payload;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

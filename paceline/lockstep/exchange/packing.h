@@ -12,7 +12,7 @@
 #include "paceline/protocol/messages.h"
 
 // This file turns the floats of one bucket into its payload, and back.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 namespace sparse = compression::sparse;
 using compression::Precision;
@@ -74,4 +74,4 @@ class ErrorFeedback {
   std::size_t floats_ = 0;  // in `next_`
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

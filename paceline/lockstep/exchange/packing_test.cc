@@ -4,7 +4,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep::packing_test {
+namespace paceline::lockstep::packing_test {
 
 // A bucket has a flag of the header, a large value, and a small one that competes with it.
 struct Feedback : ::testing::Test {
@@ -40,4 +40,4 @@ TEST_F(Feedback, NeitherAnOverflowNorRefusedGarbageComesBack) {
   EXPECT_EQ(send(1), 0);
 }
 
-}  // namespace paceline::core::lockstep::packing_test
+}  // namespace paceline::lockstep::packing_test

@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/planner/planner_input.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 Activity next_activity(const Plan& plan, std::span<const Candidate> candidates, Needs needs) {
   if (needs.readings == Needs::Readings::InSteps) return Activity::Audit;
@@ -25,4 +25,4 @@ bool needs_trial(const Plan& plan, std::span<const Candidate> candidates) {
   });
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 
 // A plan says who computes what. An activity says what the plan's rounds are for. The run has one
 // activity at a time, and next_activity() chooses the next one.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct Candidate;
 
@@ -58,4 +58,4 @@ Activity next_activity(const Plan& plan, std::span<const Candidate> candidates, 
 // Says whether the plan's shares are a guess, because one of its workers is not measured yet.
 bool needs_trial(const Plan& plan, std::span<const Candidate> candidates);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/planner/planner_input.h"
 
-namespace paceline::core::lockstep::activity_test {
+namespace paceline::lockstep::activity_test {
 
 // Each step adds a reason that overrules all earlier ones.
 TEST(Activities, TheMostUrgentOneComesNext) {
@@ -25,4 +25,4 @@ TEST(Activities, TheMostUrgentOneComesNext) {
   EXPECT_EQ(next(), Activity::Audit);
 }
 
-}  // namespace paceline::core::lockstep::activity_test
+}  // namespace paceline::lockstep::activity_test

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <set>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 std::string Backends::of(const std::vector<WorkerId>& members) const {
   const auto is_known = [&](WorkerId worker) { return placements.contains(worker); };
@@ -24,4 +24,4 @@ std::string Backends::of(const std::vector<WorkerId>& members) const {
   return has_own_devices ? first.backend : "Gloo";
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Decides which workers may all-reduce through torch.distributed, which has no encryption.
 //
@@ -23,4 +23,4 @@ struct Backends {
   std::string of(const std::vector<WorkerId>& members) const;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 #include "paceline/base/check.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using protocol::Mode;
@@ -126,4 +126,4 @@ std::optional<Plan> choose_together(const PlannerInput& input,
   return best_plan(estimator, {});
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

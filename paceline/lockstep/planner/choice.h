@@ -8,7 +8,7 @@
 //
 // Invariants: (1) a plan has a worker, and only candidates have shares; (2) its shares add up to
 // its steps' batches; (3) several workers merge if, and only if, the user asks.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It
 // returns null if the workers together cannot compute a batch.
@@ -39,4 +39,4 @@ std::string way_to_share(const protocol::Enroll& script, const UserChoices& user
 std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,
                     const Plan& plan);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using protocol::Mode;
@@ -235,4 +235,4 @@ TEST_F(Choice, NoiseDoesNotMoveTheShares) {
 }
 
 }  // namespace
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
@@ -280,4 +280,4 @@ void CostModel::begin_trial(Plan& plan) const {
   for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 // A cost model estimates how much sooner a plan reaches the result of the fastest worker alone.
 // docs/explanation/speedup.md says how the benchmarks measure that.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 using Candidates = std::vector<Candidate>;
 
@@ -78,4 +78,4 @@ class CostModel {
   const std::uint64_t units_ = input_.batch.samples;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

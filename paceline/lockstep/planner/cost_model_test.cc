@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep::cost_model_test {
+namespace paceline::lockstep::cost_model_test {
 
 using protocol::Mode;
 
@@ -61,4 +61,4 @@ TEST_F(Costs, ATrialCoversItsStepsAndAPlanThatLosesAWorkerEnds) {
   }
 }
 
-}  // namespace paceline::core::lockstep::cost_model_test
+}  // namespace paceline::lockstep::cost_model_test

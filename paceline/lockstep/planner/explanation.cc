@@ -6,7 +6,7 @@
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // Seconds of a step below which Paceline's own overhead hides the speeds of the workers.
@@ -162,4 +162,4 @@ std::string way_to_share(const protocol::Enroll& script, const UserChoices& user
              user.merges ? " without --merge" : "", ". Both change the training");
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

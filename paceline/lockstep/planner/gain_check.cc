@@ -4,7 +4,7 @@
 #include <numeric>
 #include <utility>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kClearGain = 1.15;  // Minimum speed-up that is not in doubt.
@@ -82,4 +82,4 @@ void GainCheck::stop_sharing(Time now) {
   if (lost > 0 && !is_first) shares_from_ = now + from_seconds(pause_ = next_pause(lost));
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

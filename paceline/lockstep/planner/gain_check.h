@@ -7,7 +7,7 @@
 #include "paceline/base/time.h"
 #include "paceline/lockstep/planner/limits.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Seconds of a step in each way, as the run has timed them.
 struct TimedSteps {
@@ -62,4 +62,4 @@ class GainCheck {
   std::optional<TimedSteps> timed_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

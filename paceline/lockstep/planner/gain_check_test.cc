@@ -4,7 +4,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep::gain_check_test {
+namespace paceline::lockstep::gain_check_test {
 
 // A run whose cost model always wants to share. A step alone takes 1 s.
 struct Gain : ::testing::Test {
@@ -88,4 +88,4 @@ TEST_F(Gain, OnlyASecondLosingTryOfTheCostModelPausesTheSharing) {
   EXPECT_TRUE(check.allows_sharing(now + std::chrono::seconds(200)));
 }
 
-}  // namespace paceline::core::lockstep::gain_check_test
+}  // namespace paceline::lockstep::gain_check_test

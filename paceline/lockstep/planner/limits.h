@@ -4,7 +4,7 @@
 #include <cstdint>
 
 // The limits that several of the planner's rules share (docs/explanation/planner.md).
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Minimum speed-up for which the run changes its mode, its workers or its route.
 inline constexpr double kMinGain = 1.07;
@@ -26,4 +26,4 @@ inline constexpr std::uint64_t kTrialSteps = 10;  // Steps that give a time on w
 inline constexpr double kPauseOverCost = 50;
 inline constexpr std::uint32_t kMaxDoublings = 7;  // of a pause
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

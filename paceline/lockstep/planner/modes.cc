@@ -4,7 +4,7 @@
 #include "paceline/lockstep/planner/cost_model.h"
 
 // The cost model of each mode.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using protocol::Mode;
@@ -191,4 +191,4 @@ std::unique_ptr<CostModel> CostModel::of(Mode mode, const Estimator& estimator) 
   }
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

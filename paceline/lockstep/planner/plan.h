@@ -8,7 +8,7 @@
 #include "paceline/lockstep/exchange/exchange.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Bits per weight of a closing merge, after which a script validates or saves the model.
 inline constexpr double kClosingBits = 8.25;
@@ -57,4 +57,4 @@ inline double closing_bits(const Plan& plan, double seconds) {
   return std::min(kClosingBits, bits + seconds / std::max(plan.seconds_per_bit, 1e-12));
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 #include "paceline/lockstep/planner/spread.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // Lowest ratio of an exchange's real time to the time that its links suggest. It is also the first
@@ -138,4 +138,4 @@ double exchange_seconds(const PlannerInput& input, std::span<const Candidate> wo
   return all.seconds(input.bytes(encoding) * (1 + 1 / input.buckets));
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -14,7 +14,7 @@
 #include "paceline/sync/shares.h"
 
 // The planner's input: the workers, their links, the script and the user's choices.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 inline constexpr double kReplicaOverModel = 3;     // Adam keeps two values for each weight.
 inline constexpr double kBucketBytes = 4U << 20U;  // Maximum size of a gradient's bucket.
@@ -28,7 +28,7 @@ struct Link {
   Source source = Source::Probes;  // of the estimate
 
   double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
-  bool is_long() const { return round_trip >= kLongRoundTrip; }
+  bool is_long() const { return round_trip >= core::kLongRoundTrip; }
 };
 
 struct Candidate {
@@ -120,9 +120,9 @@ struct PlannerInput {
   double steps_left = 0;          // A guess, unless the script names its last step.
   UserChoices user = {};
   Corrections corrections = {};
-  std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
-  Backends backends = {};              // Of torch.distributed, for synchronous steps.
-  std::set<WorkerId> late = {};        // Workers that are expected back.
+  std::vector<core::Machine> machines = {};  // With only the aggregators that the run may use now.
+  Backends backends = {};                    // Of torch.distributed, for synchronous steps.
+  std::set<WorkerId> late = {};              // Workers that are expected back.
   double audit_gap = HUGE_VAL;  // Steps between two audits whose readings replace parts of steps.
   bool suits_merges = true;     // False if merges would harm the script.
   bool may_share = true;        // False while the GainCheck pauses the sharing.
@@ -148,4 +148,4 @@ std::optional<double> seconds_alone(const PlannerInput& input,
 double exchange_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                         Encoding encoding);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

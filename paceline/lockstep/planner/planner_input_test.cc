@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep::planner_input_test {
+namespace paceline::lockstep::planner_input_test {
 
 TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
   const PlannerInput input{};
@@ -28,4 +28,4 @@ TEST(Batching, AMeasuredMinimumRaisesTheSmallestPartAndKeepsOtherSizes) {
   EXPECT_FALSE(batching_of(script, {.min_part = 8}).allows(11));
 }
 
-}  // namespace paceline::core::lockstep::planner_input_test
+}  // namespace paceline::lockstep::planner_input_test

@@ -7,7 +7,7 @@
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kUnusualLink = 2;             // Slowdown from which a link gets a smaller slice.
@@ -18,7 +18,7 @@ constexpr double kWindowRoundTrips = 4;
 
 // A machine that takes part in an exchange.
 struct Site {
-  const Machine* machine = nullptr;
+  const core::Machine* machine = nullptr;
   double workers = 0;
   double seconds_per_byte = HUGE_VAL;
   double share = 0;  // Share of the vector that it owns.
@@ -29,7 +29,8 @@ struct Site {
 
 // Other traffic only ever makes a link seem slower, so the best measurement counts. Nobody measures
 // the coordinator's own link, but it has carried each probe.
-std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Candidate> workers) {
+std::vector<Site> sites_of(std::span<const core::Machine> machines,
+                           std::span<const Candidate> workers) {
   std::map<std::uint32_t, double> probed;
   double fastest = HUGE_VAL;
   bool is_fresh = true;  // A machine's own figure is from the time at which it joined.
@@ -39,7 +40,7 @@ std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Ca
     if (worker.is_remote) fastest = std::min(fastest, worker.link.seconds_per_byte);
   }
   std::vector<Site> sites;
-  for (const Machine& machine : machines) {
+  for (const core::Machine& machine : machines) {
     Site site{&machine};
     if (is_fresh && machine.bytes_per_second > 0)
       site.seconds_per_byte = 1 / static_cast<double>(machine.bytes_per_second);
@@ -145,4 +146,4 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   return result;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

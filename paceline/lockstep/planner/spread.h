@@ -7,7 +7,7 @@
 #include "paceline/lockstep/planner/planner_input.h"
 
 // This file decides which aggregator owns how much of an exchange.
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct Spread {
   protocol::Slicing slicing;
@@ -20,4 +20,4 @@ struct Spread {
 std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidate> workers,
                              Encoding encoding);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

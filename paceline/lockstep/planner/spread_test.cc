@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/exchange/aggregator.h"
 
-namespace paceline::core::lockstep::spread_test {
+namespace paceline::lockstep::spread_test {
 
 using ::testing::Each;
 
@@ -50,4 +50,4 @@ TEST_F(Spreading, TheWindowIsAQuarterIfThatFitsAnAggregator) {
   EXPECT_EQ(chosen().slicing.window, kMaxWindow);
 }
 
-}  // namespace paceline::core::lockstep::spread_test
+}  // namespace paceline::lockstep::spread_test

@@ -5,7 +5,7 @@
 #include "paceline/base/check.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 const RoundExchange::Committed* RoundExchange::committed(std::uint32_t index) const {
   const auto found = inbound_.find(index);
@@ -128,4 +128,4 @@ std::set<NodeId> Exchanger::owners() const {
   return found;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -10,7 +10,7 @@
 #include "paceline/lockstep/exchange/exchange.h"
 #include "paceline/lockstep/worker/merger.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 class Exchanger;
 
@@ -61,7 +61,7 @@ class RoundExchange {
 // routes and aggregators. A closed round keeps what it has received, and receives nothing more.
 class Exchanger {
  public:
-  Exchanger(std::span<const Tensor> tensors, Outbox& out, BufferPool& pool)
+  Exchanger(std::span<const Tensor> tensors, core::Outbox& out, BufferPool& pool)
       : out_(out), pool_(pool), layout_(tensors) {}
 
   // Returns false or null if the message does not fit.
@@ -83,7 +83,7 @@ class Exchanger {
 
   std::set<NodeId> owners() const;  // of all rounds
 
-  Outbox& out_;
+  core::Outbox& out_;
   BufferPool& pool_;
   Layout layout_;
   AggregatorLinks links_{out_};
@@ -91,4 +91,4 @@ class Exchanger {
   std::uint64_t committed_ = 0;  // Id of the last committed attempt.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

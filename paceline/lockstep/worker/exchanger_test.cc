@@ -1,6 +1,6 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::exchanger_test {
+namespace paceline::lockstep::exchanger_test {
 
 using ExchangerTest = WorkerFixture;
 
@@ -13,8 +13,8 @@ TEST_F(ExchangerTest, ANewRouteGetsTheBucketAgainAndOldMeansDoNotCount) {
   ASSERT_EQ(next(), Action::Train);
   worker.rounds().gradient_step()->ready(0, 1);
   EXPECT_TRUE(sent<protocol::Bucket>().empty());
-  input(PeerUp{aggregator});
-  input(PeerDown{aggregator});
+  input(core::PeerUp{aggregator});
+  input(core::PeerDown{aggregator});
   EXPECT_EQ(sent<protocol::Unreachable>().size(), 1U);
   receive(protocol::Reroute{1, {1, 2, {kCoordinator}}});
   EXPECT_EQ(sent<protocol::Bucket>().size(), 2U);
@@ -24,4 +24,4 @@ TEST_F(ExchangerTest, ANewRouteGetsTheBucketAgainAndOldMeansDoNotCount) {
   EXPECT_EQ(shared(), 5);
 }
 
-}  // namespace paceline::core::lockstep::exchanger_test
+}  // namespace paceline::lockstep::exchanger_test

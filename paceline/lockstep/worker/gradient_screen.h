@@ -7,7 +7,7 @@
 
 #include "paceline/core/gradient_guard.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The worker's side of the guard against corrupt gradients (core/gradient_guard.h). Invariant: only
 // finite gradients that the script has applied raise the limit.
@@ -19,7 +19,9 @@ class GradientScreen {
     if (std::isfinite(norm) && norm > 0) overflows_ = 0;
     return !std::isfinite(norm) && is_allowed && ++overflows_ < kMaxOverflows ? 0 : norm;
   }
-  double limit(double assigned) const { return GradientGuard::limit_for(assigned, largest_norm_); }
+  double limit(double assigned) const {
+    return core::GradientGuard::limit_for(assigned, largest_norm_);
+  }
   void note_applied(double norm) {
     if (std::isfinite(norm)) largest_norm_ = std::max(largest_norm_, norm);
   }
@@ -42,4 +44,4 @@ inline double larger_norm(double one, double other) {
   return std::isnan(one) || one > other ? one : other;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 Action GradientStepper::begin_step() {
   PACELINE_CHECK(!open_.has_begun(), "no exchange outlives its step");
@@ -156,4 +156,4 @@ bool GradientStepper::withdraw_step() {
   return false;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

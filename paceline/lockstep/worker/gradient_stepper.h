@@ -2,7 +2,7 @@
 
 #include "paceline/lockstep/worker/stepper.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The outcome of an exchange of gradients.
 enum class Outcome : std::uint8_t {
@@ -69,4 +69,4 @@ class GradientStepper final : public Stepper {
   Time pass_began_{};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

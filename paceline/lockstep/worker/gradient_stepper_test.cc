@@ -1,6 +1,6 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::gradient_stepper_test {
+namespace paceline::lockstep::gradient_stepper_test {
 
 struct GradientStepperTest : WorkerFixture {
   void SetUp() override {
@@ -14,7 +14,7 @@ struct GradientStepperTest : WorkerFixture {
 TEST_F(GradientStepperTest, ACommittedMeanOutlivesTheLink) {
   EXPECT_EQ(worker.loop().await_mean(), Outcome::Wait);
   commit(1, 5);
-  input(PeerDown{kCoordinator});
+  input(core::PeerDown{kCoordinator});
   EXPECT_EQ(worker.loop().await_mean(), Outcome::Mean);
   EXPECT_EQ(shared(), 5);
   worker.loop().end_step();
@@ -56,4 +56,4 @@ TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {
   EXPECT_FALSE(sent<protocol::Bucket>().at(1).vote.needs_resend);
 }
 
-}  // namespace paceline::core::lockstep::gradient_stepper_test
+}  // namespace paceline::lockstep::gradient_stepper_test

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A lone worker keeps its base, so that its change can reach those who have that base too.
 bool MergeStepper::needs_base() const {
@@ -95,4 +95,4 @@ void MergeStepper::finish() {
   stage_ = Stage::Finished;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

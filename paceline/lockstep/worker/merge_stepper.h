@@ -2,7 +2,7 @@
 
 #include "paceline/lockstep/worker/stepper.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Mode::Local. The script makes the round's steps by itself. The worker then pushes the change of
 // the model, and the script trains the next round until the mean corrects it (merger.h).
@@ -50,4 +50,4 @@ class MergeStepper final : public Stepper {
   std::uint64_t pushed_weights_ = 0;  // id
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -1,6 +1,6 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::merge_stepper_test {
+namespace paceline::lockstep::merge_stepper_test {
 
 using Task = MergeTask::Kind;
 
@@ -51,4 +51,4 @@ TEST_F(MergeStepperTest, AScriptThatWaitsGetsTheBaseEvenAfterAnAbandon) {
   EXPECT_EQ(position().weights, common_id(1, 1));
 }
 
-}  // namespace paceline::core::lockstep::merge_stepper_test
+}  // namespace paceline::lockstep::merge_stepper_test

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using Task = MergeTask::Kind;
@@ -113,4 +113,4 @@ void Merger::end_task(std::uint64_t hash) {
   if (tasks_.empty()) missed_bytes_ = 0;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,7 +8,7 @@
 
 #include "paceline/lockstep/exchange/delta.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct MergeBucket {
   BucketFormat format;
@@ -89,4 +89,4 @@ class Merger {
   std::size_t missed_bytes_ = 0;     // since the queue was empty
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,7 +2,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 std::shared_ptr<Stepper> RoundQueue::make_stepper(const protocol::Assign& assign) {
   const std::shared_ptr<RoundExchange> exchange = exchanger_.open(assign);
@@ -151,4 +151,4 @@ protocol::Report RoundQueue::report() const {
   return report;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

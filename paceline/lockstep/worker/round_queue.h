@@ -6,7 +6,7 @@
 #include "paceline/lockstep/worker/gradient_stepper.h"
 #include "paceline/lockstep/worker/merge_stepper.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Keeps a Stepper for each round that the worker has been assigned, and runs them in order.
 //
@@ -16,7 +16,7 @@ namespace paceline::core::lockstep {
 //   (3) an abandoned round's Stepper lives until the script has ended its step.
 class RoundQueue {
  public:
-  RoundQueue(ScriptState& script, Exchanger& exchanger, Outbox& out, bool keeps_origin)
+  RoundQueue(ScriptState& script, Exchanger& exchanger, core::Outbox& out, bool keeps_origin)
       : script_(script), exchanger_(exchanger), out_(out) {
     if (keeps_origin) script.merger.adopt(0);
   }
@@ -56,11 +56,11 @@ class RoundQueue {
 
   ScriptState& script_;
   Exchanger& exchanger_;
-  Outbox& out_;
+  core::Outbox& out_;
   std::deque<std::shared_ptr<Stepper>> rounds_;
   std::shared_ptr<Stepper> stepping_;
   std::uint64_t assigned_ = 0;  // The newest round.
   protocol::Report finished_;   // Report of the round that was finished last.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

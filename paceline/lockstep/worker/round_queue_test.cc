@@ -2,7 +2,7 @@
 
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::round_queue_test {
+namespace paceline::lockstep::round_queue_test {
 
 using RoundQueueTest = WorkerFixture;
 
@@ -59,4 +59,4 @@ TEST_F(RoundQueueTest, SurvivesCallsInAnyOrder) {
   EXPECT_GT(position().step, 100U);
 }
 
-}  // namespace paceline::core::lockstep::round_queue_test
+}  // namespace paceline::lockstep::round_queue_test

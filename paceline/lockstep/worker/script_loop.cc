@@ -5,7 +5,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 void ScriptLoop::link_down() {
   orders_.idle.reset();
@@ -176,7 +176,7 @@ void ScriptLoop::give_replica(Action snapshot, Replica replica) {
   const std::optional<Replica>& spare = transfer_.spare();
   if (spare && count_of(spare->position.trained) > count_of(replica.position.trained))
     replica = *spare;
-  link_.save({Save::When::Running, to_checkpoint(replica, options_.script, options_.seed)});
+  link_.save({core::Save::When::Running, to_checkpoint(replica, options_.script, options_.seed)});
 }
 
 // ---- in a step ----
@@ -196,4 +196,4 @@ void ScriptLoop::abort_step() {
   report();
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 #include "paceline/lockstep/worker/state_transfer.h"
 #include "paceline/lockstep/worker/worker_link.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct WorkerOptions {
   std::string coordinator;  // its address
@@ -107,4 +107,4 @@ class ScriptLoop {
   Replica restoring_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

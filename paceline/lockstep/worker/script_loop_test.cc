@@ -1,6 +1,6 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::script_loop_test {
+namespace paceline::lockstep::script_loop_test {
 
 using ScriptLoopTest = WorkerFixture;
 
@@ -25,4 +25,4 @@ TEST_F(ScriptLoopTest, AResultDoesNotAnswerALaterRequestForAll) {
   EXPECT_EQ(next(), Action::Snapshot);
 }
 
-}  // namespace paceline::core::lockstep::script_loop_test
+}  // namespace paceline::lockstep::script_loop_test

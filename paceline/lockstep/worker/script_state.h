@@ -11,7 +11,7 @@
 #include "paceline/lockstep/worker/gradient_screen.h"
 #include "paceline/lockstep/worker/merger.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // What the script does next.
 enum class Action : std::uint8_t {
@@ -113,4 +113,4 @@ struct ScriptState {
   Duration after_exchange{};  // The script's time after its last mean.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,7 +2,7 @@
 
 #include <utility>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 void StateTransfer::link_down() {
   fetch_.reset();
@@ -17,7 +17,7 @@ bool StateTransfer::take(const protocol::ReplicaOffer& offer) {
 
 bool StateTransfer::take(const protocol::Chunk& chunk, const Payload& payload) {
   if (!incoming_) {
-    decline_transfer(kCoordinator, chunk.number, out_);
+    core::decline_transfer(kCoordinator, chunk.number, out_);
     return true;
   }
   if (!incoming_->take(chunk, payload, out_)) return false;
@@ -72,4 +72,4 @@ std::optional<StateTransfer::Delivery> StateTransfer::hand_over() {
   return Delivery{incoming.replica(), *incoming.load_round()};
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

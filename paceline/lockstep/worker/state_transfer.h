@@ -6,7 +6,7 @@
 #include "paceline/lockstep/replica.h"
 #include "paceline/lockstep/worker/script_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Moves replicas between a worker and its coordinator, while the script does something else. It
 // also keeps the worker's spare (protocol::Spare).
@@ -15,7 +15,7 @@ namespace paceline::core::lockstep {
 // link.
 class StateTransfer {
  public:
-  StateTransfer(const protocol::Enroll& script, Outbox& out, BufferPool& pool)
+  StateTransfer(const protocol::Enroll& script, core::Outbox& out, BufferPool& pool)
       : model_bytes_(model_bytes_of(script)), out_(out), pool_(pool) {}
 
   void link_down();
@@ -41,12 +41,12 @@ class StateTransfer {
 
  private:
   std::uint64_t model_bytes_;
-  Outbox& out_;
+  core::Outbox& out_;
   BufferPool& pool_;
   std::optional<protocol::FetchReplica> fetch_;
-  std::optional<Sender> outgoing_;
+  std::optional<core::Sender> outgoing_;
   std::optional<IncomingReplica> incoming_;
   std::optional<Replica> spare_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

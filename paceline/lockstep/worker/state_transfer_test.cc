@@ -1,23 +1,23 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::state_transfer_test {
+namespace paceline::lockstep::state_transfer_test {
 
 using StateTransferTest = WorkerFixture;
 
 TEST_F(StateTransferTest, OnlyTheSpareOutlivesALink) {
-  Outputs transfer;
-  Outbox out;
+  core::Outputs transfer;
+  core::Outbox out;
   out.begin({}, transfer);
   const Payload bytes = pack({}, std::vector<float>{7}, pool);
   send_replica(worker_node({0}), 1, std::nullopt, {{.step = 5}, bytes, bytes}, 1U << 20U, out);
-  for (const Output& output : transfer)
-    receive(std::get<Send>(output).message, std::get<Send>(output).payload);
+  for (const core::Output& output : transfer)
+    receive(std::get<core::Send>(output).message, std::get<core::Send>(output).payload);
   receive(protocol::ReplicaOffer{.number = 2, .state_bytes = 4, .load_round = 1});
-  input(PeerDown{kCoordinator});
-  input(PeerUp{kCoordinator});
+  input(core::PeerDown{kCoordinator});
+  input(core::PeerUp{kCoordinator});
   EXPECT_EQ(sent<protocol::Spare>().at(1).position->step, 5U);
   receive(round(1, Mode::Alone));
   EXPECT_EQ(next(), Action::Train);
 }
 
-}  // namespace paceline::core::lockstep::state_transfer_test
+}  // namespace paceline::lockstep::state_transfer_test

@@ -4,7 +4,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 bool Stepper::abandon() {
   is_abandoned_ = true;
@@ -138,4 +138,4 @@ Action SoloStepper::begin_step() {
   return Action::Merge;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

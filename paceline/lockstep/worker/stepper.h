@@ -8,7 +8,7 @@
 #include "paceline/lockstep/worker/exchanger.h"
 #include "paceline/lockstep/worker/script_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Leads a script through one round. Each mode has a subclass, and RoundQueue chooses it.
 //
@@ -17,7 +17,7 @@ namespace paceline::core::lockstep {
 //   (2) an aborted step leaves the position as it was, unless it is pinned.
 class Stepper {
  public:
-  Stepper(std::shared_ptr<RoundExchange> exchange, ScriptState& script, Outbox& out)
+  Stepper(std::shared_ptr<RoundExchange> exchange, ScriptState& script, core::Outbox& out)
       : exchange_(std::move(exchange)), script_(script), out_(out) {}
   virtual ~Stepper() = default;
 
@@ -64,7 +64,7 @@ class Stepper {
 
   std::shared_ptr<RoundExchange> exchange_;
   ScriptState& script_;
-  Outbox& out_;
+  core::Outbox& out_;
   std::optional<Step> step_;
   std::uint64_t passed_ = 0;  // Steps of the round that the script has passed.
   bool is_abandoned_ = false;
@@ -86,4 +86,4 @@ class SoloStepper final : public Stepper {
   Action begin_step() override;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

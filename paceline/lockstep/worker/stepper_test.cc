@@ -1,6 +1,6 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::stepper_test {
+namespace paceline::lockstep::stepper_test {
 
 using StepperTest = WorkerFixture;
 
@@ -32,4 +32,4 @@ TEST_F(StepperTest, TheScreenExcusesElevenOverflowsAndReportsTheNext) {
   EXPECT_EQ(sent<protocol::Report>().back().refused_norm, HUGE_VAL);
 }
 
-}  // namespace paceline::core::lockstep::stepper_test
+}  // namespace paceline::lockstep::stepper_test

@@ -3,7 +3,7 @@
 #include <utility>
 #include <variant>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 template <typename... Handler>
@@ -15,7 +15,7 @@ Handlers(Handler...) -> Handlers<Handler...>;
 
 }  // namespace
 
-Outputs Worker::step(Time now, const Input& input) {
+core::Outputs Worker::step(Time now, const core::Input& input) {
   link_.set_time(now);
   if (!link_.ending()) std::visit([this](const auto& what) { on(what); }, input);
   if (link_.ending()) rounds().abandon(0);
@@ -40,12 +40,12 @@ void Worker::begin_phase(protocol::Enroll next) {
   link_.begin_phase(options.script, is_same_training);
 }
 
-void Worker::on(const PeerUp& up) {
+void Worker::on(const core::PeerUp& up) {
   if (up.node != kCoordinator) return phase_->exchanger.link_up(up.node);
   link_.on_up(phase_->options.script, phase_->transfer.spare());
 }
 
-void Worker::on(const PeerDown& down) {
+void Worker::on(const core::PeerDown& down) {
   if (down.node != kCoordinator) return phase_->exchanger.link_down(down.node);
   link_.on_down(down.why);
   script().group = {};
@@ -55,20 +55,20 @@ void Worker::on(const PeerDown& down) {
   loop().link_down();
 }
 
-void Worker::on(const TimerFired& fired) {
-  if (fired.id != TimerId::Tick) return;
+void Worker::on(const core::TimerFired& fired) {
+  if (fired.id != core::TimerId::Tick) return;
   link_.tick();
   phase_->exchanger.tick();
   link_.leave_if_overdue();
 }
 
-void Worker::on(const StopRequested& request) {
+void Worker::on(const core::StopRequested& request) {
   const bool has_progress = script().position.step > 0 || phase_->transfer.spare();
   if (request.saves_cache && has_progress) link_.request_save();
   link_.request_stop(request);
 }
 
-void Worker::on(const Received& received) {
+void Worker::on(const core::Received& received) {
   if (received.from == kCoordinator) return take(received.message, received.payload);
   const auto* mean = std::get_if<protocol::Mean>(&received.message);
   if (mean == nullptr || !phase_->exchanger.take(received.from, *mean, received.payload))
@@ -143,4 +143,4 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
   std::visit(handlers, message);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/worker/script_loop.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The role of one script in lockstep. The driver calls step(), which hands each input to a
 // part. The script calls the parts, after link().set_time(). Nothing blocks, and the caller
@@ -18,7 +18,7 @@ class Worker {
 
   // SaveNow, and StopRequested::saves_cache, make it emit a Save of its replica between two steps.
   // TimerFired{TimerId::Wake} does nothing but fetch the queued outputs.
-  Outputs step(Time now, const Input& input);
+  core::Outputs step(Time now, const core::Input& input);
   // Replaces all parts but the link, and so the vector too. The script calls this after flush().
   void begin_phase(protocol::Enroll next);
 
@@ -40,13 +40,13 @@ class Worker {
     ScriptLoop loop{options, link, script, rounds, transfer};
   };
 
-  void on(const Started&) { link_.connect(phase_->options.coordinator); }
-  void on(const PeerUp& up);
-  void on(const PeerDown& down);
-  void on(const Received& received);
-  void on(const TimerFired& fired);
-  void on(const SaveNow&) { link_.request_save(); }
-  void on(const StopRequested& request);
+  void on(const core::Started&) { link_.connect(phase_->options.coordinator); }
+  void on(const core::PeerUp& up);
+  void on(const core::PeerDown& down);
+  void on(const core::Received& received);
+  void on(const core::TimerFired& fired);
+  void on(const core::SaveNow&) { link_.request_save(); }
+  void on(const core::StopRequested& request);
   template <typename Other>
   void on(const Other&) {}
   void take(const protocol::Message& message, const Payload& payload);  // from the coordinator
@@ -55,4 +55,4 @@ class Worker {
   std::unique_ptr<PhaseParts> phase_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

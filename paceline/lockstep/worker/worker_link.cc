@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/verdict.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kHeartbeat = std::chrono::milliseconds(500);
@@ -17,8 +17,8 @@ constexpr Duration kLeaveDeadline = std::chrono::seconds(60);
 }  // namespace
 
 void WorkerLink::connect(const std::string& coordinator) {
-  out_.emit(Connect{kCoordinator, coordinator});
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kHeartbeat});
+  out_.emit(core::Connect{kCoordinator, coordinator});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kHeartbeat});
 }
 
 void WorkerLink::on_up(const protocol::Enroll& script, const std::optional<Replica>& spare) {
@@ -46,13 +46,14 @@ void WorkerLink::begin_phase(const protocol::Enroll& script, bool is_same_traini
 }
 
 void WorkerLink::on_down(const std::string& why) {
-  out_.log(Level::Warning, cat("lost the coordinator: ", why));
-  std::erase_if(outputs_, [](const auto& output) { return std::holds_alternative<Send>(output); });
+  out_.log(core::Level::Warning, cat("lost the coordinator: ", why));
+  std::erase_if(outputs_,
+                [](const auto& output) { return std::holds_alternative<core::Send>(output); });
   if (std::exchange(is_up_, false)) waits_until_ = out_.now() + kTakeover;
 }
 
 void WorkerLink::tick() {
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kHeartbeat});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kHeartbeat});
   if (is_up_) out_.send(kCoordinator, protocol::Ping{});
 }
 
@@ -96,19 +97,19 @@ void WorkerLink::add_finding(protocol::Finding finding) {
   std::erase_if(findings_, [&](const protocol::Finding& old) {
     return old.effect == finding.effect && old.kind == finding.kind && old.number == finding.number;
   });
-  if (findings_.size() >= kMaxFindings) return;
+  if (findings_.size() >= core::kMaxFindings) return;
   if (is_up_) out_.send(kCoordinator, finding);
   findings_.push_back(std::move(finding));
 }
 
-void WorkerLink::save(Save save) {
+void WorkerLink::save(core::Save save) {
   wants_save_ = false;
   out_.emit(std::move(save));
   if (leaving_ && !leaving_->drains) leave({});
 }
 
 // A worker that drains trains on until the coordinator lets it go, so the run stays exact.
-void WorkerLink::request_stop(const StopRequested& request) {
+void WorkerLink::request_stop(const core::StopRequested& request) {
   if (!wants_save_ && !request.drains) return stop(request.exit_code, request.why);
   leaving_ = request;
   leaves_since_ = out_.now();
@@ -131,4 +132,4 @@ void WorkerLink::stop(ExitCode exit_code, std::string why) {
   out_.emit(*ending_);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

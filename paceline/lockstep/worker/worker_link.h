@@ -8,7 +8,7 @@
 
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A worker's link to the coordinator, and its way out of the run. It outlives the script's phases.
 //
@@ -22,9 +22,9 @@ class WorkerLink {
   WorkerLink(const WorkerLink&) = delete;  // The outbox refers to the outputs.
 
   void set_time(Time now) { out_.begin(now, outputs_); }
-  Outbox& out() { return out_; }
+  core::Outbox& out() { return out_; }
   bool has_outputs() const { return !outputs_.empty(); }
-  Outputs take_outputs() { return std::exchange(outputs_, {}); }
+  core::Outputs take_outputs() { return std::exchange(outputs_, {}); }
 
   void connect(const std::string& coordinator);
   void on_up(const protocol::Enroll& script, const std::optional<Replica>& spare);
@@ -49,19 +49,19 @@ class WorkerLink {
 
   void request_save() { wants_save_ = true; }
   bool wants_save() const { return wants_save_; }
-  void save(Save save);
-  void request_stop(const StopRequested& request);
+  void save(core::Save save);
+  void request_stop(const core::StopRequested& request);
   void take(const protocol::Interrupt& interrupt);
   void leave(const std::string& why);  // The reason of an earlier request replaces `why`.
   void leave_if_overdue();
   void stop(ExitCode exit_code, std::string why);
-  const std::optional<Stop>& ending() const { return ending_; }
+  const std::optional<core::Stop>& ending() const { return ending_; }
 
  private:
   void enroll(const protocol::Enroll& script, const std::optional<Replica>& spare);
 
-  Outputs outputs_;
-  Outbox out_;
+  core::Outputs outputs_;
+  core::Outbox out_;
   bool is_up_ = false;
   std::uint32_t unanswered_ = 0;  // Enrollments in later phases without their Ready.
   Time waits_until_{};            // End of the wait for a new coordinator, if the worker leaves.
@@ -71,9 +71,9 @@ class WorkerLink {
   std::deque<Payload> evaluations_;
   std::size_t evaluation_bytes_ = 0;
   bool wants_save_ = false;
-  std::optional<StopRequested> leaving_;
+  std::optional<core::StopRequested> leaving_;
   Time leaves_since_{};
-  std::optional<Stop> ending_;
+  std::optional<core::Stop> ending_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -1,13 +1,13 @@
 #include "paceline/lockstep/worker/worker_test.h"
 
-namespace paceline::core::lockstep::worker_link_test {
+namespace paceline::lockstep::worker_link_test {
 
 using WorkerLinkTest = WorkerFixture;
 
 TEST_F(WorkerLinkTest, ANewPhaseKeepsFindingsAndTheWishToLeaveButNoOldMessage) {
   worker.link().add_finding({protocol::Finding::Effect::Waits});
   worker.link().add_finding({protocol::Finding::Effect::Sliced});
-  input(StopRequested{.why = "drained", .drains = true});
+  input(core::StopRequested{.why = "drained", .drains = true});
   outputs.clear();
   script.phase.growth = 1;
   worker.begin_phase(script);
@@ -21,4 +21,4 @@ TEST_F(WorkerLinkTest, ANewPhaseKeepsFindingsAndTheWishToLeaveButNoOldMessage) {
   EXPECT_EQ(worker.link().ending()->why, "drained");
 }
 
-}  // namespace paceline::core::lockstep::worker_link_test
+}  // namespace paceline::lockstep::worker_link_test

@@ -4,26 +4,26 @@
 
 #include "paceline/lockstep/worker/worker.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Plays the script and the peers of a worker. The model has one weight, and a step two positions.
 struct WorkerFixture : ::testing::Test {
   using Mode = protocol::Mode;
 
-  WorkerFixture() { input(PeerUp{kCoordinator}); }
+  WorkerFixture() { input(core::PeerUp{kCoordinator}); }
 
-  void input(const Input& what) {
-    for (Output& output : worker.step({}, what)) outputs.push_back(std::move(output));
+  void input(const core::Input& what) {
+    for (core::Output& output : worker.step({}, what)) outputs.push_back(std::move(output));
   }
   void receive(protocol::Message message, Payload payload = nullptr, NodeId from = kCoordinator) {
-    input(Received{from, std::move(message), std::move(payload)});
+    input(core::Received{from, std::move(message), std::move(payload)});
   }
   template <typename Message>
   std::vector<Message> sent() {  // since the start
-    input(TimerFired{TimerId::Wake});
+    input(core::TimerFired{core::TimerId::Wake});
     std::vector<Message> found;
-    for (const Output& output : outputs) {
-      const auto* send = std::get_if<Send>(&output);
+    for (const core::Output& output : outputs) {
+      const auto* send = std::get_if<core::Send>(&output);
       if (send != nullptr && std::holds_alternative<Message>(send->message))
         found.push_back(std::get<Message>(send->message));
     }
@@ -53,7 +53,7 @@ struct WorkerFixture : ::testing::Test {
   HeapPool pool;
   protocol::Enroll script{.tensors = {{"w", {1}}}, .units = 2, .epoch_steps = 100};
   Worker worker{{.script = script}, pool};
-  Outputs outputs;
+  core::Outputs outputs;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -36,8 +36,8 @@ dashboard_join(html web/index.html)
 string(CONFIGURE "${html}" html @ONLY)
 
 file(CONFIGURE OUTPUT html.cc @ONLY CONTENT [[
-namespace paceline::page {
-extern const char kHtml[] = R"paceline_dashboard(@html@)paceline_dashboard";
+namespace paceline::monitoring {
+extern const char kHtml[] = R"paceline_html(@html@)paceline_html";
 }
 ]])
 target_sources(paceline_dashboard PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/html.cc)

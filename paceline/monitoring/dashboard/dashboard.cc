@@ -2,17 +2,17 @@
 
 #include <string_view>
 
-namespace paceline::page {
+namespace paceline::monitoring {
 
 // CMakeLists.txt makes this text from the files in web/.
 extern const char kHtml[];
 
 std::string live_html() { return kHtml; }
 
-std::string report_html(const report::Json& data) {
+std::string report_html(const Json& data) {
   // JSON has "<" only inside strings. Without it, no text can end the element or begin a comment.
   std::string escaped;
-  for (const char c : data.dump(-1, ' ', false, report::Json::error_handler_t::replace)) {
+  for (const char c : data.dump(-1, ' ', false, Json::error_handler_t::replace)) {
     if (c == '<') {
       escaped += "\\u003c";
     } else {
@@ -24,4 +24,4 @@ std::string report_html(const report::Json& data) {
   return html.insert(html.find(kElement) + kElement.size(), escaped);
 }
 
-}  // namespace paceline::page
+}  // namespace paceline::monitoring

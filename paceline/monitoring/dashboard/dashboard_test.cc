@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::page {
+namespace paceline::monitoring {
 namespace {
 
 // Returns the text that a browser takes for the page's data.
@@ -15,9 +15,8 @@ TEST(Page, ALivePageHasNoData) { EXPECT_EQ(data_in(live_html()), ""); }
 
 TEST(Page, NoTextLeavesTheDataOfAReport) {
   const std::string html = report_html({{"</script>", "<!--<script>\\<\xff"}});
-  EXPECT_EQ(report::Json::parse(data_in(html)),
-            report::Json({{"</script>", "<!--<script>\\<\uFFFD"}}));
+  EXPECT_EQ(Json::parse(data_in(html)), Json({{"</script>", "<!--<script>\\<\uFFFD"}}));
 }
 
 }  // namespace
-}  // namespace paceline::page
+}  // namespace paceline::monitoring

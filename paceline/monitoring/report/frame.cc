@@ -6,7 +6,7 @@
 
 #include "paceline/base/json.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // Returns the length of the UTF-8 character that `text` begins with, or 0 (RFC 3629, section 4).
@@ -167,4 +167,4 @@ std::optional<Frame> frame_of(const Json& json) {
   return frame;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

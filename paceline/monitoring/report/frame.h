@@ -12,7 +12,7 @@
 // A run describes itself in frames, twice a second. The dashboard, the terminal, TensorBoard and
 // Prometheus show nothing else, so they agree (ADR 17). All times are seconds since the first step
 // under the run's present leader.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // What a worker does at a given moment. A worker that is idle waits. A worker is late from the
 // moment at which the run goes on without it.
@@ -85,4 +85,4 @@ std::string valid_text(std::string_view text, std::size_t bytes);
 // 4,096 entries and nesting at 8 levels.
 Json valid_json(const Json& json);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -10,7 +10,7 @@
 
 // These functions read JSON that somebody may have written by hand. A field that is null or has
 // another type counts as missing.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 using Json = nlohmann::ordered_json;
 
@@ -67,4 +67,4 @@ inline const Json& list(const Json& object, const char* name) {
   return value.is_array() ? value : kEmpty;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -7,7 +7,7 @@
 #include "paceline/core/alerts.h"
 #include "paceline/monitoring/report/waiting.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // The status may come from a peer, so a list may have anything.
@@ -90,4 +90,4 @@ void mark_as_outdated(Json& status, const Outdated& outdated) {
   status["alerts"] = std::move(alerts);
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 
 // Only a coordinator makes frames. When they stop, a reader still has the last status, with the
 // speeds and the workers of a run that trained. It must not show those as the present.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Why a status is out of date.
 struct Outdated {
@@ -33,4 +33,4 @@ Outdated silence_since(double since, double age_seconds);
 void mark_as_outdated(Json& status, const Outdated& outdated);
 inline bool is_outdated(const Json& status) { return number(status, "age_seconds").has_value(); }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

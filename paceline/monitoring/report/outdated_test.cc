@@ -6,7 +6,7 @@
 #include "paceline/monitoring/report/prometheus.h"
 #include "paceline/monitoring/report/status_text.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace outdated_test {
 
 using ::testing::AllOf;
@@ -45,4 +45,4 @@ TEST(Outdated, ASilentStatusKnowsNoCopiesAndMayBeMarkedAgain) {
 }
 
 }  // namespace outdated_test
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

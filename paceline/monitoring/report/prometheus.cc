@@ -13,7 +13,7 @@
 
 // prometheus-cpp could format this text, but Debian has it only as a shared library. Every user of
 // the wheel would have to load that library, for the 30 lines of Exposition.
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 std::string label_text(std::string_view name, std::string_view value) {
@@ -185,4 +185,4 @@ std::string prometheus_text(const Json& status, std::optional<double> stale_seco
   return out.text();
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -5,7 +5,7 @@
 
 #include "paceline/monitoring/report/json_field.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 inline constexpr const char* kPrometheusContentType = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -13,4 +13,4 @@ inline constexpr const char* kPrometheusContentType = "text/plain; version=0.0.4
 // is null before the first one. `stale_seconds` is its age, or null if the run has ended.
 std::string prometheus_text(const Json& status, std::optional<double> stale_seconds);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -12,7 +12,7 @@
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/table.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // ---- what each run is called: its policy, and what tells it from the others ----
@@ -369,4 +369,4 @@ Json page_data(std::span<const ReportRun> runs) {
           {"runs", std::move(entries)}};
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -7,7 +7,7 @@
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/store/run_folder.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // A report shows this of one run. Any part may be missing.
 struct ReportRun {
@@ -30,4 +30,4 @@ std::string report_text(std::span<const ReportRun> runs);
 // empty, and a line for each trouble.
 std::string brief_text(const Json& summary, const std::string& report_file);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

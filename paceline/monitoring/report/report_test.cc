@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/table.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace report_test {
 
 using testing::Contains;
@@ -159,4 +159,4 @@ TEST(ReportTest, TheEndOfTrainLeavesOneLineForTheModelAndHidesNoTrouble) {
 }
 
 }  // namespace report_test
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

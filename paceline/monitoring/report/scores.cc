@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/json_field.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // Classes are imbalanced if the most frequent one has over this many times the rarest's samples.
@@ -112,4 +112,4 @@ std::string baseline_warning(const Json& summary) {
   return cat("the model is no better than ", baseline_rule(summary));
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

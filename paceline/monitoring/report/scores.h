@@ -7,7 +7,7 @@
 
 // A score alone can mislead. An accuracy of 99% is worthless if 99% of the samples have one class.
 // These functions compare a model's scores with its data, in the summary and in its text.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Returns the summary's fields from `baseline_accuracy` to `classes`. `evaluation` may be null.
 Json scores_json(const std::optional<DataFacts>& data, const core::EvaluationStats* evaluation);
@@ -20,4 +20,4 @@ std::string recall_text(const Json& summary);
 std::string best_model_text(const Json& summary);  // "at epoch 2.0 (18000 samples); ..."
 std::string baseline_warning(const Json& summary);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -7,7 +7,7 @@
 
 #include "paceline/monitoring/report/report.h"
 
-namespace paceline::report::scores_test {
+namespace paceline::monitoring::scores_test {
 
 using ::testing::HasSubstr;
 using ::testing::Not;
@@ -78,4 +78,4 @@ TEST(ScoresTest, ShowThatAModelMissesTheRareClass) {
   EXPECT_EQ(recall_text(summary_of(data, scores)), "");
 }
 
-}  // namespace paceline::report::scores_test
+}  // namespace paceline::monitoring::scores_test

@@ -6,7 +6,7 @@
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // Returns words such as "workers 1 and 2". It only counts the workers of a long list.
@@ -71,4 +71,4 @@ std::string stalls_text(const Json& training) {
              fixed(total("cost_seconds"), 1), "s");
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

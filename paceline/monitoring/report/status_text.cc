@@ -15,7 +15,7 @@
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/table.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // ---- words ----
@@ -605,4 +605,4 @@ bool AlertFilter::admits(const std::string& notice, core::Topic topic) {
   return true;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -12,7 +12,7 @@
 
 // Turns the status of a run into text. A peer may have written the status, so any field may be
 // missing, and no control character of it reaches the text.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Returns a line such as "step 420/1000  loss 0.3120  682 samples/s  est. speed-up 1.38x  ETA 2m".
 // It omits what is unknown, so it is empty before the first step.
@@ -53,4 +53,4 @@ class AlertFilter {
   std::deque<Json> printed_;     // Recent alerts that have not met their notice yet.
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

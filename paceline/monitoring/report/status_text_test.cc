@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 using testing::Contains;
@@ -105,4 +105,4 @@ TEST(StatusTextTest, PrintsEachAlertAndItsFixOnce) {
 }
 
 }  // namespace
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -17,7 +17,7 @@
 #include "paceline/monitoring/report/scores.h"
 #include "paceline/monitoring/report/stalls.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // Returns the time from the first release to the last update, if there was an update.
@@ -699,4 +699,4 @@ Json error_json(const Error& error) {
             {"fix", or_null(error.fix)}}}};
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

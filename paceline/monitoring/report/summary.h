@@ -17,7 +17,7 @@
 #include "paceline/store/run_spec.h"
 
 // These functions describe runs and errors as JSON. docs/reference/json.md lists the fields.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 using Json = nlohmann::ordered_json;
 
@@ -103,4 +103,4 @@ Json config_json(const store::RunSpec& config);
 // null.
 Json error_json(const Error& error);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

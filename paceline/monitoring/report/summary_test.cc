@@ -10,7 +10,7 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/report.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace summary_test {
 
 using namespace std::chrono_literals;
@@ -386,4 +386,4 @@ TEST(SummaryTest, IsReadOrItsLackIsExplained) {
 }
 
 }  // namespace summary_test
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

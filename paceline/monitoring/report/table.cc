@@ -6,7 +6,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/printable.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // UTF-8 continuation bytes take no column.
 std::size_t columns_of(std::string_view text) {
@@ -48,4 +48,4 @@ std::string Table::text() const {
   return out;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -4,7 +4,7 @@
 #include <string_view>
 #include <vector>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Returns the width of a text, with one column for each character.
 std::size_t columns_of(std::string_view text);
@@ -29,4 +29,4 @@ class Table {
   std::vector<std::vector<std::string>> rows_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

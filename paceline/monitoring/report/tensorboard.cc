@@ -16,7 +16,7 @@
 
 // The file is a TFRecord file of tensorflow.Event messages. We encode their seven fields by hand,
 // because LibTorch brings a protobuf library that conflicts with any other.
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 using Crc32c = boost::crc_optimal<32, 0x1EDC6F41, 0xFFFFFFFF, 0xFFFFFFFF, true, true>;
@@ -114,4 +114,4 @@ void TensorBoardWriter::append(const std::string& records, double wall_time) {
   size_ += bytes.size();
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

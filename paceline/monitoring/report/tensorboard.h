@@ -6,7 +6,7 @@
 
 #include "paceline/monitoring/report/frame.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // A TensorBoardWriter appends the points of frames to a new event file in `folder`. It makes both
 // at the first point. No run depends on it: if a write fails, it loses that frame's points, leaves
@@ -31,4 +31,4 @@ class TensorBoardWriter {
   std::set<std::string> names_in_minute_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

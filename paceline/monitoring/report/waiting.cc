@@ -1,6 +1,6 @@
 #include "paceline/monitoring/report/waiting.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 void mark_as_waiting(Json& status) {
   if (!status.is_object()) return;
@@ -17,4 +17,4 @@ void mark_as_waiting(Json& status) {
   }
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

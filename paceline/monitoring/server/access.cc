@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/interfaces.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 namespace {
 
 std::string in_lower_case(std::string_view text) {
@@ -105,4 +105,4 @@ std::optional<std::string> parameter_of(const Request& request, std::string_view
   return std::nullopt;
 }
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 #include "paceline/monitoring/server/http.h"
 
 // These functions decide who may read the dashboard. They are pure.
-namespace paceline::monitor {
+namespace paceline::monitoring {
 
 struct AccessRules {
   std::string token;
@@ -32,4 +32,4 @@ std::string_view path_of(const Request& request);
 // Returns the value of a parameter of the query, without its percent-encoding.
 std::optional<std::string> parameter_of(const Request& request, std::string_view name);
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

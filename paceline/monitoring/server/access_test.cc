@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 namespace {
 
 unsigned status_of(const Request& request, const AccessRules& rules = {"se~cret", {"Node7"}}) {
@@ -51,4 +51,4 @@ TEST(Access, RefusesOtherWebPages) {
 }
 
 }  // namespace
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

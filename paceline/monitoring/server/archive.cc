@@ -7,7 +7,7 @@
 #include "paceline/monitoring/server/background.h"
 #include "paceline/os/self.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 namespace {
 
 constexpr std::size_t kMaxQueuedFrames = 256;
@@ -32,8 +32,8 @@ Archive::~Archive() {
   write_history();
 }
 
-void Archive::add(const report::Frame& frame) {
-  parameter_count_ = report::number(frame.status, "parameter_count").value_or(0);
+void Archive::add(const Frame& frame) {
+  parameter_count_ = number(frame.status, "parameter_count").value_or(0);
   const MutexLock lock(mutex_);
   if (frame.points.empty() || queue_.size() == kMaxQueuedFrames) return;
   queue_.push_back({.began = frame.began, .seconds = frame.seconds, .points = frame.points});
@@ -60,17 +60,17 @@ bool Archive::has_room(double model_bytes) const {
 }
 
 void Archive::write_frames() {
-  std::vector<report::Frame> frames;
+  std::vector<Frame> frames;
   {
     const MutexLock lock(mutex_);
     frames.swap(queue_);
   }
   const std::string folder = keeper_.folder().tensorboard().string();  // The user may move it.
   if (std::exchange(tensorboard_folder_, folder) != folder) tensorboard_.emplace(folder);
-  for (const report::Frame& frame : frames) tensorboard_->add(frame);
+  for (const Frame& frame : frames) tensorboard_->add(frame);
 }
 
 // If the disk refuses, the agent tells the user so for the files that matter more.
 void Archive::write_history() { (void)store::write_file(keeper_.folder().history(), history_()); }
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

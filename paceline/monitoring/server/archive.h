@@ -12,7 +12,7 @@
 #include "paceline/monitoring/report/tensorboard.h"
 #include "paceline/store/folder_keeper.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 
 // An Archive writes history.json and tensorboard/ into a run's folder. It has its own thread, so a
 // slow disk delays nobody. It leaves the last free space of a disk to the model.
@@ -24,7 +24,7 @@ class Archive {
   ~Archive();
 
   // Queues a frame for TensorBoard.
-  void add(const report::Frame& frame) PACELINE_EXCLUDES(mutex_);
+  void add(const Frame& frame) PACELINE_EXCLUDES(mutex_);
 
  private:
   void keep_writing(const std::stop_token& stop) PACELINE_EXCLUDES(mutex_);
@@ -35,11 +35,11 @@ class Archive {
   const store::FolderKeeper keeper_;  // Only finds the folder. The agent's keeper repairs it.
   const std::function<std::string()> history_;
   std::string tensorboard_folder_;
-  std::optional<report::TensorBoardWriter> tensorboard_;
+  std::optional<TensorBoardWriter> tensorboard_;
   Mutex mutex_;
-  std::vector<report::Frame> queue_ PACELINE_GUARDED_BY(mutex_);
+  std::vector<Frame> queue_ PACELINE_GUARDED_BY(mutex_);
   std::atomic<double> parameter_count_ = 0;
   std::jthread thread_;
 };
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

@@ -9,7 +9,7 @@
 #include "paceline/base/time.h"
 #include "paceline/os/events.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 
 // Starts a thread that gets no signals, because the agent must see all of them. If the machine
 // refuses a thread, the result is not joinable.
@@ -31,4 +31,4 @@ inline bool pause_for(Duration time, const std::stop_token& stop) {
   return !stop.stop_requested();
 }
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

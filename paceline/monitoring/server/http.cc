@@ -21,7 +21,7 @@
 #include "paceline/monitoring/server/background.h"
 #include "paceline/os/interfaces.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 namespace {
 
 namespace asio = boost::asio;
@@ -220,4 +220,4 @@ Result<std::unique_ptr<HttpServer>> HttpServer::open(const net::Address& address
   }
 }
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

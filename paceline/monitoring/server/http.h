@@ -8,7 +8,7 @@
 #include "paceline/base/result.h"
 #include "paceline/net/address.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 
 struct Request {
   std::string method = "GET";
@@ -38,4 +38,4 @@ class HttpServer {
   virtual net::Address address() const = 0;  // With the numeric host and the actual port.
 };
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

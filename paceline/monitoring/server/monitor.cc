@@ -14,9 +14,7 @@
 #include "paceline/runtime/control.h"
 #include "paceline/runtime/request_handler.h"
 
-namespace paceline::monitor {
-
-using report::Json;
+namespace paceline::monitoring {
 
 namespace {
 
@@ -66,7 +64,7 @@ void Monitor::open_folder(const store::RunFolder& folder, const std::string& con
     cached_.clear();
   }
   if (server_) (void)os::write_secret(folder.action_token(), rules_.action_token);
-  archive_ = std::make_unique<Archive>(folder, [this] { return report::json_line(saved()); });
+  archive_ = std::make_unique<Archive>(folder, [this] { return json_line(saved()); });
 }
 
 void Monitor::close_folder() {
@@ -76,7 +74,7 @@ void Monitor::close_folder() {
 }
 
 void Monitor::read_folder(const store::RunFolder& folder) {
-  report::ReportRun run = report::read_run(folder);
+  ReportRun run = read_run(folder);
   run.history = nullptr;
   restore(parse_json_or_null(store::read_file(folder.history()).value_or(""), kLocalJson));
   std::error_code error;
@@ -107,29 +105,28 @@ void Monitor::end(const std::string& problem) {
   while (Steady::now() < until()) asked_.wait_until(mutex_, until());
 }
 
-void Monitor::add(const report::Frame& frame) {
+void Monitor::add(const Frame& frame) {
   const MutexLock lock(mutex_);
   history_.add(frame);
   newest_ = {frame.began, frame.seconds};
-  const double age = report::number(frame.status, "age_seconds").value_or(0);
-  silent_since_ = Steady::now() - from_seconds(std::clamp(age, 0.0, report::kMaxSeconds / 10));
+  const double age = number(frame.status, "age_seconds").value_or(0);
+  silent_since_ = Steady::now() - from_seconds(std::clamp(age, 0.0, kMaxSeconds / 10));
   cached_.clear();
 }
 
 void Monitor::restore(const Json& saved) {
-  auto history = report::History::from_json(saved);
+  auto history = History::from_json(saved);
   if (!history) return;
-  const Json& newest = report::field(saved, "newest_frame");
+  const Json& newest = field(saved, "newest_frame");
   const MutexLock lock(mutex_);
   history_ = std::move(*history);
-  newest_ = {report::number(newest, "began").value_or(0),
-             report::number(newest, "seconds").value_or(0)};
+  newest_ = {number(newest, "began").value_or(0), number(newest, "seconds").value_or(0)};
   silent_since_ = Steady::now();
-  if (about_.config_toml.empty()) about_.config_toml = report::text(saved, "config");
+  if (about_.config_toml.empty()) about_.config_toml = text(saved, "config");
   cached_.clear();
 }
 
-report::Frame Monitor::newest() {
+Frame Monitor::newest() {
   const MutexLock lock(mutex_);
   return {newest_.began, newest_.seconds, history_.status()};
 }
@@ -147,13 +144,13 @@ Response Monitor::answer(const Request& request) {
   if (is_action ? request.method != "POST" : request.method != "GET" && request.method != "HEAD")
     return {405, is_action ? "This needs POST.\n" : "This needs GET.\n"};
   if (is_action) return act(path, request);
-  if (path == "/") return {.body = page::live_html(), .type = "text/html; charset=utf-8"};
+  if (path == "/") return {.body = live_html(), .type = "text/html; charset=utf-8"};
   if (path == "/data" || path == "/metrics") is_watched_ = true;
   if (path == "/data") return {.body = data(request), .type = "application/json"};
   if (path != "/metrics") return {404, "There is no such page.\n"};
   const MutexLock lock(mutex_);
-  return {.body = report::prometheus_text(history_.status(), stale_seconds()),
-          .type = std::string(report::kPrometheusContentType)};
+  return {.body = prometheus_text(history_.status(), stale_seconds()),
+          .type = std::string(kPrometheusContentType)};
 }
 
 Response Monitor::act(std::string_view action, const Request& request) {
@@ -176,13 +173,13 @@ std::string Monitor::data(const Request& request) {
   const MutexLock lock(mutex_);
   asked_at_ = Steady::now();
   asked_.notify_all();
-  if (cached_.empty() || cached_since_ != since) cached_ = report::json_line(run(since));
+  if (cached_.empty() || cached_since_ != since) cached_ = json_line(run(since));
   cached_since_ = since;
   const auto stale = stale_seconds();
   // Only stale_seconds changes between two frames, so it goes in front of the cached fields.
   return cat(R"({"live":)", !has_ended_, R"(,"actions":)",
              owned_ && may_act(request, rules_) ? R"(["save","stop"])" : "[]", R"(,"problems":)",
-             report::json_line(problems_), R"(,"runs":[{"stale_seconds":)",
+             json_line(problems_), R"(,"runs":[{"stale_seconds":)",
              stale ? fixed(*stale, 1) : "null", ",", std::string_view(cached_).substr(1), "]}");
 }
 
@@ -194,17 +191,17 @@ Json Monitor::saved() {
 }
 
 Json Monitor::run(std::optional<double> since) const {
-  report::ReportRun shown = about_;
+  ReportRun shown = about_;
   shown.history = history_.to_json(since);
-  if (shown.name.empty()) shown.name = report::text(history_.status(), "run");
+  if (shown.name.empty()) shown.name = text(history_.status(), "run");
   Json json;
   if (shown.summary.is_object()) {
-    json = std::move(report::page_data({&shown, 1})["runs"][0]);
+    json = std::move(page_data({&shown, 1})["runs"][0]);
   } else {  // A live run needs no copy of its history.
     json = std::move(shown.history);
     json["name"] = shown.name;
     json["label"] = shown.name;
-    json["config"] = report::or_null(shown.config_toml);
+    json["config"] = or_null(shown.config_toml);
     json["summary"] = nullptr;
     json["table"] = Json::array();
   }
@@ -217,4 +214,4 @@ std::optional<double> Monitor::stale_seconds() const {
   return silent_since_ ? std::max(0.0, to_seconds(Steady::now() - *silent_since_)) : 0;
 }
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

@@ -18,7 +18,7 @@
 #include "paceline/monitoring/server/http.h"
 #include "paceline/store/run_folder.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 
 struct DashboardOptions {
   net::Address address = {.host = "127.0.0.1"};  // Port 0 means any free port.
@@ -50,23 +50,23 @@ class Monitor {
   void open_folder(const store::RunFolder& folder, const std::string& config, Machine machine)
       PACELINE_EXCLUDES(mutex_);
   void close_folder() PACELINE_EXCLUDES(mutex_);  // Completes the files in that folder.
-  void add_to_tensorboard(const report::Frame& frame) { archive_->add(frame); }  // in that folder
+  void add_to_tensorboard(const Frame& frame) { archive_->add(frame); }  // in that folder
   // Shows what another process has written into this folder.
   void read_folder(const store::RunFolder& folder) PACELINE_EXCLUDES(mutex_);
 
   // The dashboard shows this summary, until another folder is opened.
-  void set_summary(const report::Json& summary) PACELINE_EXCLUDES(mutex_);
+  void set_summary(const Json& summary) PACELINE_EXCLUDES(mutex_);
   // Marks the run as ended. If a dashboard is open, it waits a few seconds until the dashboard
   // knows that. The dashboard shows `problem` above the run.
   void end(const std::string& problem = {}) PACELINE_EXCLUDES(mutex_);
 
   // ---- Any thread may call these. ----
 
-  void add(const report::Frame& frame) PACELINE_EXCLUDES(mutex_);
+  void add(const Frame& frame) PACELINE_EXCLUDES(mutex_);
   // Goes on from the content of a history.json. It ignores a damaged one.
-  void restore(const report::Json& saved) PACELINE_EXCLUDES(mutex_);
+  void restore(const Json& saved) PACELINE_EXCLUDES(mutex_);
   // Returns the times and the status of the newest frame.
-  report::Frame newest() PACELINE_EXCLUDES(mutex_);
+  Frame newest() PACELINE_EXCLUDES(mutex_);
   // Announces that the next frame comes `time` later, so that the run does not count as silent.
   void expect_silence(Duration time) PACELINE_EXCLUDES(mutex_);
   // Somebody has asked for the dashboard's data or the metrics. Any thread may call this.
@@ -78,18 +78,18 @@ class Monitor {
   Response answer(const Request& request) PACELINE_EXCLUDES(mutex_);
   Response act(std::string_view action, const Request& request) PACELINE_EXCLUDES(mutex_);
   std::string data(const Request& request) PACELINE_EXCLUDES(mutex_);
-  report::Json saved() PACELINE_EXCLUDES(mutex_);
-  report::Json run(std::optional<double> since) const PACELINE_REQUIRES(mutex_);
+  Json saved() PACELINE_EXCLUDES(mutex_);
+  Json run(std::optional<double> since) const PACELINE_REQUIRES(mutex_);
   std::optional<double> stale_seconds() const PACELINE_REQUIRES(mutex_);
 
   AccessRules rules_;  // Constant once the server runs.
   std::atomic<bool> is_watched_ = false;
   Mutex mutex_;
-  report::History history_ PACELINE_GUARDED_BY(mutex_);
-  report::Frame newest_ PACELINE_GUARDED_BY(mutex_);  // Only the times.
+  History history_ PACELINE_GUARDED_BY(mutex_);
+  Frame newest_ PACELINE_GUARDED_BY(mutex_);  // Only the times.
   std::optional<Steady::time_point> silent_since_ PACELINE_GUARDED_BY(mutex_);
-  report::ReportRun about_ PACELINE_GUARDED_BY(mutex_);  // All but the history.
-  report::Json problems_ PACELINE_GUARDED_BY(mutex_) = report::Json::array();
+  ReportRun about_ PACELINE_GUARDED_BY(mutex_);  // All but the history.
+  Json problems_ PACELINE_GUARDED_BY(mutex_) = Json::array();
   bool has_ended_ PACELINE_GUARDED_BY(mutex_) = false;
   // The run as text, for the same `since`. Empty after each change.
   std::string cached_ PACELINE_GUARDED_BY(mutex_);
@@ -103,4 +103,4 @@ class Monitor {
   std::unique_ptr<HttpServer> server_;
 };
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 #include "paceline/monitoring/server/background.h"
 #include "paceline/runtime/control.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 namespace {
 
 constexpr Duration kPollTimeout = std::chrono::seconds(8);
@@ -39,7 +39,7 @@ void Poller::keep_polling(const std::stop_token& stop) {
   if (pause) (void)fetch_frames(kLastPollTimeout, {});  // It may bring the run's last frame.
 }
 
-Result<report::Json> Poller::ask_any_host(Duration timeout, const std::stop_token& stop) {
+Result<Json> Poller::ask_any_host(Duration timeout, const std::stop_token& stop) {
   bool was_refused = false;
   for (std::size_t tried = 1;; ++tried) {
     asked_at_ = std::chrono::steady_clock::now();
@@ -53,13 +53,13 @@ Result<report::Json> Poller::ask_any_host(Duration timeout, const std::stop_toke
   }
 }
 
-void Poller::learn_hosts(const report::Json& status) {
-  if (report::list(status, "hosts").empty()) return;
+void Poller::learn_hosts(const Json& status) {
+  if (list(status, "hosts").empty()) return;
   addresses_.resize(1);
-  for (const report::Json& host : report::list(status, "hosts")) {
-    const std::string address = report::text(host, "address");
+  for (const Json& host : list(status, "hosts")) {
+    const std::string address = text(host, "address");
     if (address.empty() || address == addresses_.front()) continue;
-    if (report::text(host, "presence") == "active" && addresses_.size() < kMaxAddresses)
+    if (text(host, "presence") == "active" && addresses_.size() < kMaxAddresses)
       addresses_.push_back(address);
   }
 }
@@ -67,18 +67,18 @@ void Poller::learn_hosts(const report::Json& status) {
 // A host that still answers knows why no frames come.
 void Poller::explain_silence(const std::stop_token& stop) {
   const double age = to_seconds(std::chrono::steady_clock::now() - framed_at_);
-  if (age < report::kMaxStatusSeconds + to_seconds(frame_pause_)) return;
-  report::Frame frame = monitor_.newest();
-  const std::string phase = report::text(frame.status, "phase");
+  if (age < kMaxStatusSeconds + to_seconds(frame_pause_)) return;
+  Frame frame = monitor_.newest();
+  const std::string phase = text(frame.status, "phase");
   if (phase.empty() || phase == "starting" || phase == "done") return;
   for (const std::string& address : addresses_) {
     const auto status =
         runtime::ask_host(address, {token_}, runtime::AskStatus{}, kStatusTimeout, stop);
-    if (!status || !report::is_outdated(*status)) continue;
+    if (!status || !is_outdated(*status)) continue;
     frame.status = *status;
     return monitor_.add(frame);
   }
-  report::mark_as_outdated(frame.status, report::silence_since(frame.seconds, age));
+  mark_as_outdated(frame.status, silence_since(frame.seconds, age));
   monitor_.add(frame);
 }
 
@@ -92,7 +92,7 @@ Result<Duration> Poller::fetch_frames(Duration timeout, const std::stop_token& s
   const Duration took = std::chrono::steady_clock::now() - asked_at_;
   const Duration pause = std::max({kPollInterval, news.pause, 4 * took});
   if (news.frames.empty()) return pause;
-  for (const report::Frame& frame : news.frames) monitor_.add(frame);
+  for (const Frame& frame : news.frames) monitor_.add(frame);
   framed_at_ = std::chrono::steady_clock::now();
   frame_pause_ = pause;
   monitor_.expect_silence(pause - kPollInterval);
@@ -100,4 +100,4 @@ Result<Duration> Poller::fetch_frames(Duration timeout, const std::stop_token& s
   return pause;
 }
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

@@ -10,7 +10,7 @@
 #include "paceline/net/gateway.h"
 #include "paceline/runtime/frame_log.h"
 
-namespace paceline::monitor {
+namespace paceline::monitoring {
 
 // A Poller feeds a Monitor through a run's port, as long as it lives. It first fetches the history
 // so far, and then new frames about once a second. If a host does not answer, it asks the others
@@ -25,11 +25,11 @@ class Poller {
 
  private:
   void keep_polling(const std::stop_token& stop);
-  Result<report::Json> ask_any_host(Duration timeout, const std::stop_token& stop);
+  Result<Json> ask_any_host(Duration timeout, const std::stop_token& stop);
   // Returns the pause before the next request.
   Result<Duration> fetch_frames(Duration timeout, const std::stop_token& stop);
   void explain_silence(const std::stop_token& stop);
-  void learn_hosts(const report::Json& status);
+  void learn_hosts(const Json& status);
 
   Monitor& monitor_;
   const std::string token_;
@@ -42,4 +42,4 @@ class Poller {
   std::jthread thread_;
 };
 
-}  // namespace paceline::monitor
+}  // namespace paceline::monitoring

@@ -5,10 +5,10 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-BestModel::BestModel(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-                     SavedProgress& saved)
+BestModel::BestModel(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
+                     core::SavedProgress& saved)
     : options_(options),
       out_(out),
       roster_(roster),
@@ -17,7 +17,7 @@ BestModel::BestModel(const CoordinatorOptions& options, Outbox& out, const Roste
   saved_.best_loss = loss_;
 }
 
-void BestModel::take(const EvaluationStats& evaluation, const Payload& weights) {
+void BestModel::take(const core::EvaluationStats& evaluation, const Payload& weights) {
   if (!options_.evaluation.keeps_best() || !evaluation.loss) return;
   if (size_of(weights) != roster_.parameter_count() * sizeof(float)) return;
   const double loss = *evaluation.loss;
@@ -27,14 +27,14 @@ void BestModel::take(const EvaluationStats& evaluation, const Payload& weights) 
   }
   loss_ = loss;
   evaluations_since_best_ = 0;
-  waiting_ = Checkpoint{.shards = {{roster_.parameter_count(), weights}},
-                        .tensors = roster_.tensors(),
-                        .inputs = roster_.inputs(),
-                        .seed = options_.seed,
-                        .dataset_size = roster_.dataset_size(),
-                        .version = evaluation.version,
-                        .samples = evaluation.samples,
-                        .evaluation = evaluation};
+  waiting_ = core::Checkpoint{.shards = {{roster_.parameter_count(), weights}},
+                              .tensors = roster_.tensors(),
+                              .inputs = roster_.inputs(),
+                              .seed = options_.seed,
+                              .dataset_size = roster_.dataset_size(),
+                              .version = evaluation.version,
+                              .samples = evaluation.samples,
+                              .evaluation = evaluation};
   if (!writing_) flush();
 }
 
@@ -43,12 +43,12 @@ bool BestModel::is_out_of_patience() const {
          evaluations_since_best_ >= options_.evaluation.patience;
 }
 
-void BestModel::written(const Saved& saved) {
+void BestModel::written(const core::Saved& saved) {
   const std::optional<double> loss = std::exchange(writing_, std::nullopt);
   if (saved.problem.empty()) {
     saved_.raise_to({.best_loss = loss});
   } else {
-    out_.log(Level::Warning, cat("the best model was not saved: ", saved.problem));
+    out_.log(core::Level::Warning, cat("the best model was not saved: ", saved.problem));
   }
   flush();
 }
@@ -56,7 +56,7 @@ void BestModel::written(const Saved& saved) {
 void BestModel::flush() {
   if (!waiting_) return;
   writing_ = loss_;
-  out_.emit(Save{Save::When::Best, *std::exchange(waiting_, std::nullopt)});
+  out_.emit(core::Save{core::Save::When::Best, *std::exchange(waiting_, std::nullopt)});
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

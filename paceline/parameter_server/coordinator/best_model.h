@@ -10,7 +10,7 @@
 // The servers have moved on when an evaluation is done. So the evaluator returns the weights with
 // their scores, and the file holds both. A new coordinator and the summary read the file, so they
 // cannot disagree with it. The agents copy it to other hosts (cluster/checkpoint_copier.h).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Has the model with the lowest test loss written, and says when the run should stop early.
 //
@@ -19,27 +19,27 @@ namespace paceline::core::ps {
 class BestModel {
  public:
   // `saved` gets the loss of the model on the disk.
-  BestModel(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-            SavedProgress& saved);
+  BestModel(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
+            core::SavedProgress& saved);
 
   // `weights` are the evaluated parameters. An evaluation without a loss does not count.
-  void take(const EvaluationStats& evaluation, const Payload& weights);
+  void take(const core::EvaluationStats& evaluation, const Payload& weights);
   // Each coordinator counts from 0, so a resumed run trains on.
   bool is_out_of_patience() const;
 
-  void written(const Saved& saved);
+  void written(const core::Saved& saved);
   // Writes the waiting model at once. Call it before Stop, because the driver completes all writes.
   void flush();
 
  private:
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   const Roster& roster_;
-  SavedProgress& saved_;
+  core::SavedProgress& saved_;
   std::optional<double> loss_;
   std::uint64_t evaluations_since_best_ = 0;
   std::optional<double> writing_;  // Loss of the model that is being written.
-  std::optional<Checkpoint> waiting_;
+  std::optional<core::Checkpoint> waiting_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,16 +6,16 @@
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr int kMinIntervalOverWriteTime = 20;
 
 }  // namespace
 
-Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-                           const Strategy& strategy, const DecisionLog& log, ScriptStates& scripts,
-                           RunStats& stats)
+Checkpointer::Checkpointer(const CoordinatorOptions& options, core::Outbox& out,
+                           const Roster& roster, const Strategy& strategy, const DecisionLog& log,
+                           ScriptStates& scripts, core::RunStats& stats)
     : options_(options),
       out_(out),
       roster_(roster),
@@ -65,7 +65,7 @@ void Checkpointer::begin(protocol::Decide& decide, Version version,
                              .settled = std::move(progress.settled),
                              .policy = strategy_.policy().spec(),
                              .policy_state = progress.policy,
-                             .facts = facts_of(roster_.profile(), roster_.untrained()),
+                             .facts = core::facts_of(roster_.profile(), roster_.untrained()),
                              .edits = stats_.edits};
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
@@ -73,14 +73,14 @@ void Checkpointer::begin(protocol::Decide& decide, Version version,
   decide.recipients.push_back({kCoordinator, 0, number_});
 }
 
-std::optional<Checkpoint> Checkpointer::take(std::uint32_t server,
-                                             const protocol::ShardState& state,
-                                             const Payload& payload) {
+std::optional<core::Checkpoint> Checkpointer::take(std::uint32_t server,
+                                                   const protocol::ShardState& state,
+                                                   const Payload& payload) {
   if (!collection_ || state.number != collection_->number) return std::nullopt;
-  Checkpoint& checkpoint = collection_->checkpoint;
-  Checkpoint::Shard& shard = checkpoint.shards[server];
+  core::Checkpoint& checkpoint = collection_->checkpoint;
+  core::Checkpoint::Shard& shard = checkpoint.shards[server];
   if (state.version != checkpoint.version) return std::nullopt;
-  const std::size_t vectors = Checkpoint::Shard{shard.count, payload}.vectors();
+  const std::size_t vectors = core::Checkpoint::Shard{shard.count, payload}.vectors();
   const auto differs = [&](const auto& other) {
     return other.values && other.vectors() != vectors;
   };
@@ -107,14 +107,14 @@ std::optional<std::uint32_t> Checkpointer::missing_server() const {
   return std::nullopt;
 }
 
-void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
+void Checkpointer::write(core::Save::When when, core::Checkpoint checkpoint) {
   last_ = {out_.now(), checkpoint.in_units(checkpoint.samples), last_.collecting, last_.took};
   newest_ = checkpoint.samples;
   ++writing_;
-  out_.emit(Save{when, std::move(checkpoint)});
+  out_.emit(core::Save{when, std::move(checkpoint)});
 }
 
-void Checkpointer::written(const Saved& saved, bool is_periodic) {
+void Checkpointer::written(const core::Saved& saved, bool is_periodic) {
   if (writing_ > 0) --writing_;
   if (!is_periodic) return;
   stats_.checkpoints.problem = saved.problem;
@@ -124,9 +124,10 @@ void Checkpointer::written(const Saved& saved, bool is_periodic) {
     if (!is_writing())
       stats_.checkpoints.newest = {newest_, newest_, stats_.checkpoints.newest.best_loss};
   } else {
-    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem),
-             {Topic::Kind::Checkpoint});
+    out_.log(core::Level::Warning,
+             cat("training goes on without a new checkpoint: ", saved.problem),
+             {core::Topic::Kind::Checkpoint});
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

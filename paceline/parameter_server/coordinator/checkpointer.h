@@ -11,7 +11,7 @@
 // The shards lie on several servers, and change with each update. A separate request would reach
 // the servers at different versions, and save a model that never existed. So the request is sent
 // inside a decision, and training need not pause.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Collects checkpoints, and has them written. A checkpoint is the state after one numbered
 // decision. Each server sends its shard when it has carried out that decision, while the run trains
@@ -22,9 +22,9 @@ namespace paceline::core::ps {
 // could otherwise be in an epoch that the resumed run has not reached.
 class Checkpointer {
  public:
-  Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+  Checkpointer(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
                const Strategy& strategy, const DecisionLog& log, ScriptStates& scripts,
-               RunStats& stats);
+               core::RunStats& stats);
 
   // Begins training, with `samples` already applied.
   void start(std::uint64_t samples);
@@ -42,22 +42,22 @@ class Checkpointer {
   // Adds the request for the shards to `decide`, which must be the next decision.
   void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress);
   // Returns the checkpoint if this shard completes it.
-  std::optional<Checkpoint> take(std::uint32_t server, const protocol::ShardState& state,
-                                 const Payload& payload);
+  std::optional<core::Checkpoint> take(std::uint32_t server, const protocol::ShardState& state,
+                                       const Payload& payload);
   // The server has answered a ping. True: its shard was lost on the way, and the collection ends.
   bool abandon_if_lost(std::uint32_t server);
   std::optional<std::uint32_t> missing_server() const;
 
-  void write(Save::When when, Checkpoint checkpoint);
+  void write(core::Save::When when, core::Checkpoint checkpoint);
   // is_periodic: the run goes on training.
-  void written(const Saved& saved, bool is_periodic);
+  void written(const core::Saved& saved, bool is_periodic);
 
  private:
   struct Collection {
     std::uint64_t number = 0;
     std::uint64_t decision = 0;  // The last decision that the checkpoint includes.
     Time since{};
-    Checkpoint checkpoint;
+    core::Checkpoint checkpoint;
   };
   struct Last {
     Time at{};
@@ -67,12 +67,12 @@ class Checkpointer {
   };
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   const Roster& roster_;
   const Strategy& strategy_;
   const DecisionLog& log_;
   ScriptStates& scripts_;
-  RunStats& stats_;
+  core::RunStats& stats_;
   bool is_deferred_ = false;
   std::optional<Collection> collection_;
   std::uint64_t number_ = 0;
@@ -81,4 +81,4 @@ class Checkpointer {
   Last last_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using CheckpointerTest = CoordinatorTest;
 
@@ -15,16 +15,16 @@ TEST_F(CheckpointerTest, ACheckpointIsTakenWhileTrainingGoesOn) {
   held({{0}, 1, 1});
   held({{1}, 2, 1});
   give(0, 2);
-  const auto saved = all_of<Save>(give(1, 2));
+  const auto saved = all_of<core::Save>(give(1, 2));
   ASSERT_THAT(saved, SizeIs(1));
-  const Checkpoint& checkpoint = saved[0].checkpoint;
-  EXPECT_EQ(saved[0].when, Save::When::Running);
+  const core::Checkpoint& checkpoint = saved[0].checkpoint;
+  EXPECT_EQ(saved[0].when, core::Save::When::Running);
   EXPECT_EQ(checkpoint.samples, 4U);
   EXPECT_THAT(checkpoint.settled, ElementsAre(protocol::Range{0, 4}));
   EXPECT_EQ(stats().samples.applied, 8U);
   EXPECT_THAT(sent<protocol::Decide>(held({{0}, 1, 2})).at(0).recipients, SizeIs(1))
       << "not another one while that is written";
-  step(Saved{});
+  step(core::Saved{});
   EXPECT_EQ(stats().checkpoints.written, 1U);
   EXPECT_THAT(sent<protocol::Decide>(held({{1}, 2, 2})).at(0).recipients, SizeIs(2));
 }
@@ -33,9 +33,9 @@ TEST_F(CheckpointerTest, ACheckpointIsTakenWhileTrainingGoesOn) {
 TEST_F(CheckpointerTest, ShardsWithUnequalOptimizerStatesAreNoCheckpoint) {
   make("asp", 1, 100);
   start();
-  step(SaveNow{});
+  step(core::SaveNow{});
   step(from(server_node(0), protocol::ShardState{1, 0}, payload_of(std::vector<float>(10))));
-  EXPECT_THAT(all_of<Save>(give(1, 0)), IsEmpty());
+  EXPECT_THAT(all_of<core::Save>(give(1, 0)), IsEmpty());
 }
 
 TEST_F(CheckpointerTest, TrainingGoesOnIfACheckpointCannotBeWritten) {
@@ -43,8 +43,8 @@ TEST_F(CheckpointerTest, TrainingGoesOnIfACheckpointCannotBeWritten) {
   make("asp", 1, 100);
   start();
   held({{0}, 1, 0});
-  ASSERT_THAT(all_of<Save>(give_the_model(1)), SizeIs(1));
-  step(Saved{"no space"});
+  ASSERT_THAT(all_of<core::Save>(give_the_model(1)), SizeIs(1));
+  step(core::Saved{"no space"});
   EXPECT_EQ(stats().checkpoints.written, 0U);
   EXPECT_EQ(stats().checkpoints.problem, "no space");
   EXPECT_THAT(sent<protocol::Decide>(held({{0}, 1, 1})).at(0).recipients, SizeIs(2))
@@ -55,10 +55,10 @@ TEST_F(CheckpointerTest, TrainingGoesOnIfACheckpointCannotBeWritten) {
 TEST_F(CheckpointerTest, ACheckpointIsTakenAtOnceIfSomebodyWaitsForIt) {
   make("asp", 1, 100);
   start();
-  const auto decided = sent<protocol::Decide>(step(SaveNow{}));
+  const auto decided = sent<protocol::Decide>(step(core::SaveNow{}));
   ASSERT_THAT(decided, SizeIs(2));
   EXPECT_THAT(decided[0].recipients, ElementsAre(protocol::Recipient{kCoordinator, 0, 1}));
-  EXPECT_THAT(step(SaveNow{}), IsEmpty()) << "it is on its way";
+  EXPECT_THAT(step(core::SaveNow{}), IsEmpty()) << "it is on its way";
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

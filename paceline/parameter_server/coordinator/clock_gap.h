@@ -7,7 +7,7 @@
 
 #include "paceline/base/ids.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Measures the gap that SSP bounds: how many pushes a worker is ahead of the slowest worker that
 // the policy knows. A worker that joins begins at the clock of the slowest one.
@@ -38,4 +38,4 @@ class ClockGap {
   Step max_ = 0;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 std::vector<WorkerId> CodeGroup::workers() const {
   std::vector<WorkerId> workers = coding_.ranks;
@@ -26,4 +26,4 @@ bool CodeGroup::plan(const CodeLibrary& codes, protocol::Coding coding) {
   return true;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

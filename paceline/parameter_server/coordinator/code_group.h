@@ -8,7 +8,7 @@
 
 #include "paceline/parameter_server/push/codes.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 inline constexpr std::size_t kMaxCodeWorkers = 1024;
 
@@ -43,4 +43,4 @@ class CodeGroup {
   protocol::Coding coding_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // The workers of a new machine get ready one after the other. One change is enough for them all.
@@ -13,7 +13,7 @@ constexpr Duration kWaitForMoreSpares = std::chrono::seconds(5);
 
 }  // namespace
 
-std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
+std::optional<core::Stop> CodeWatch::tick(bool expects_push, Version version) {
   const bool has_stepped = std::exchange(version_, version) != version;
   if (expects_push) owed_at_ = out_.now();
   if (roster_.ready_count() == 0 || strategy_.splits_data()) return std::nullopt;
@@ -21,7 +21,7 @@ std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
   std::erase_if(
       living, [&](WorkerId id) { return !roster_.has(worker_node(id)) || roster_.has_ended(id); });
   const auto regroup = [](std::string why) {
-    return Stop{.why = std::move(why), .successor = Successor::Coordinator};
+    return core::Stop{.why = std::move(why), .successor = core::Successor::Coordinator};
   };
   const bool is_stuck = out_.now() - owed_at_ > options_.timeouts.workers;
   if (is_stuck || !group().works_with(living)) {
@@ -58,7 +58,7 @@ void CodeWatch::take_ranks(const std::vector<std::uint32_t>& ranks) {
   const auto warning =
       group().code().no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
   has_warned_ = warning.has_value();
-  if (warning) out_.log(Level::Warning, *warning);
+  if (warning) out_.log(core::Level::Warning, *warning);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 #include "paceline/core/outbox.h"
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Says when a run that trains needs another gradient code: it has lost more workers than the code
 // tolerates, or it could employ spare ones. The next coordinator makes that code.
@@ -16,7 +16,7 @@ namespace paceline::core::ps {
 // Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers.
 class CodeWatch {
  public:
-  CodeWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+  CodeWatch(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
             const Strategy& strategy, Version version)
       : options_(options),
         out_(out),
@@ -26,7 +26,7 @@ class CodeWatch {
         owed_at_(out.now()) {}
 
   // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
-  std::optional<Stop> tick(bool expects_push, Version version);
+  std::optional<core::Stop> tick(bool expects_push, Version version);
   void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen for `time`.
   // Takes the ranks of a worker's sketches, and warns once if they save almost nothing.
   void take_ranks(const std::vector<std::uint32_t>& ranks);
@@ -36,7 +36,7 @@ class CodeWatch {
   bool could_grow();
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   const Roster& roster_;
   const Strategy& strategy_;
   Version version_;              // Of the model, at the last tick.
@@ -49,4 +49,4 @@ class CodeWatch {
   bool has_warned_ = false;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

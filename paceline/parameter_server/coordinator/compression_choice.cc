@@ -6,7 +6,7 @@
 #include "paceline/compression/quantizer.h"
 #include "paceline/core/alerts.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 protocol::Quantization CompressionChoice::choose(Time now, const PushId& push,
                                                  const GradientCode* code, bool is_epoch_end) {
@@ -16,9 +16,10 @@ protocol::Quantization CompressionChoice::choose(Time now, const PushId& push,
   const CompressionSpec spec =
       options_.compression ? requested(has_exact_push) : CompressionSpec{for_link(now, push)};
   if (!is_quantized(spec.type)) return {};
-  add_reason(stats_.pushes.differences,
-             {"quantization", cat("the run has quantized ", has_exact_push ? "" : "pushes and ",
-                                  "pulls to ", compression::to_string(spec))});
+  core::add_reason(
+      stats_.pushes.differences,
+      {"quantization", cat("the run has quantized ", has_exact_push ? "" : "pushes and ",
+                           "pulls to ", compression::to_string(spec))});
   // The main script may save its model after any step. After an epoch, all scripts may validate it,
   // and must come to the same decisions.
   const bool is_script = options_.stream_unit == StreamUnit::Batches;
@@ -64,7 +65,7 @@ Compression CompressionChoice::for_link(Time now, const PushId& push) {
   constexpr double kMinSeconds = 0.005;  // Shorter transfers vanish in a step's other overheads.
   constexpr double kFastLink = 2e9;      // Bytes per second at which quantizing saves no time.
   const WorkerId worker = push.worker;
-  const std::optional<LinkStats>& link = stats_.workers[worker.value].link;
+  const std::optional<core::LinkStats>& link = stats_.workers[worker.value].link;
   if (!link) return Compression::Float32;
   const auto dense_bytes = static_cast<double>(
       sizeof(float) * (stats_.model.parameter_count - stats_.model.table_floats));
@@ -80,7 +81,7 @@ Compression CompressionChoice::for_link(Time now, const PushId& push) {
 }
 
 void CompressionChoice::note_fast_link(WorkerId worker) {
-  ByteCounts& bytes = stats_.bytes;
+  core::ByteCounts& bytes = stats_.bytes;
   const bool is_news = slow_links_.erase(worker) > 0 || bytes.compression_reason.empty();
   if (is_news && slow_links_.empty()) {
     bytes.compression = Compression::Float32;
@@ -89,7 +90,7 @@ void CompressionChoice::note_fast_link(WorkerId worker) {
 }
 
 void CompressionChoice::note_slow_link(WorkerId worker, double seconds) {
-  ByteCounts& bytes = stats_.bytes;
+  core::ByteCounts& bytes = stats_.bytes;
   if (slow_links_.empty()) {
     const std::uint32_t main = machines_.main().value;
     const bool has_remote_main_script = options_.stream_unit == StreamUnit::Batches &&
@@ -110,7 +111,7 @@ void CompressionChoice::note_slow_link(WorkerId worker, double seconds) {
 double CompressionChoice::step_seconds(WorkerId worker) {
   constexpr Duration kGuess = std::chrono::seconds(1);
   constexpr std::uint64_t kWarmUpSteps = 3;
-  const WorkerStats& measured = stats_.workers[worker.value];
+  const core::WorkerStats& measured = stats_.workers[worker.value];
   if (measured.compute == Duration::zero()) return to_seconds(kGuess);
   Duration& fastest = fastest_step_.try_emplace(worker, measured.compute).first->second;
   fastest = std::min(fastest, measured.compute);
@@ -121,7 +122,7 @@ double CompressionChoice::step_seconds(WorkerId worker) {
 double CompressionChoice::transfers_per_step() const {
   double remote_workers = 0;
   double server_hosts = 0;
-  for (const Machine& machine : machines_.all()) {
+  for (const core::Machine& machine : machines_.all()) {
     if (!machine.servers.empty()) {
       ++server_hosts;
     } else if (machine.is_present) {
@@ -131,4 +132,4 @@ double CompressionChoice::transfers_per_step() const {
   return std::max(2.0, remote_workers / server_hosts);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

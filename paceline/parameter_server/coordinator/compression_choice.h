@@ -11,7 +11,7 @@
 #include "paceline/parameter_server/coordinator/options.h"
 #include "paceline/parameter_server/push/codes.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Chooses which workers quantize their pushes and pulls, and records the reason in the statistics.
 // Each host measures its link when it joins, so the choice is ready for the first step. A
@@ -19,8 +19,8 @@ namespace paceline::core::ps {
 class CompressionChoice {
  public:
   // All references outlive the choice.
-  CompressionChoice(const CoordinatorOptions& options, const Machines& machines, RunStats& stats,
-                    bool is_asynchronous)
+  CompressionChoice(const CoordinatorOptions& options, const core::Machines& machines,
+                    core::RunStats& stats, bool is_asynchronous)
       : options_(options), machines_(machines), stats_(stats), is_asynchronous_(is_asynchronous) {}
 
   // Call it for each release. `is_epoch_end` says that the worker gets an epoch's last weights.
@@ -39,12 +39,12 @@ class CompressionChoice {
   double transfers_per_step() const;
 
   const CoordinatorOptions& options_;
-  const Machines& machines_;
-  RunStats& stats_;
+  const core::Machines& machines_;
+  core::RunStats& stats_;
   bool is_asynchronous_;
   std::map<WorkerId, Duration> fastest_step_;
   std::map<WorkerId, LinkTrial> trials_;
   std::set<WorkerId> slow_links_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/memory_limit.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kCoordinatorTick = std::chrono::milliseconds(250);
@@ -16,7 +16,9 @@ constexpr const char* kUnreadable =
     "its messages cannot be read; install the same build of Paceline on all machines";
 
 // Empty: the run is complete, or somebody has stopped it.
-std::string why_it_failed(const Stop& stop) { return is_failure(stop.exit_code) ? stop.why : ""; }
+std::string why_it_failed(const core::Stop& stop) {
+  return is_failure(stop.exit_code) ? stop.why : "";
+}
 
 }  // namespace
 
@@ -26,7 +28,8 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       metrics_(options_, out_),
       roster_(options_, strategy_),
       log_(options_.servers, out_),
-      evaluations_(options_.evaluation.every_samples, first_incarnation(options_.history.term),
+      evaluations_(options_.evaluation.every_samples,
+                   core::first_incarnation(options_.history.term),
                    options_.evaluation.keeps_best() ? Evaluations::Purpose::BestModel
                                                     : Evaluations::Purpose::Curve),
       failures_(out_, roster_, metrics_),
@@ -39,7 +42,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
 }
 
-Outputs Coordinator::step(Time now, const Input& input, Outputs outputs) {
+core::Outputs Coordinator::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
   if (moves_since_) {
     advance_move(input);
@@ -53,7 +56,7 @@ Outputs Coordinator::step(Time now, const Input& input, Outputs outputs) {
   return outputs;
 }
 
-void Coordinator::on(const Received& received) {
+void Coordinator::on(const core::Received& received) {
   const NodeId from = received.from;
   const Payload& payload = received.payload;
   const bool is_server = from.role == Role::Server && roster_.has(from);
@@ -93,7 +96,7 @@ void Coordinator::on(const Received& received) {
 
 // ---- from stage to stage ----
 
-void Coordinator::on(const Started&) {
+void Coordinator::on(const core::Started&) {
   if (options_.history.resume && metrics_.stats().start.empty()) {
     metrics_.stats().start = options_.history.resume->start;
   }
@@ -103,7 +106,7 @@ void Coordinator::on(const Started&) {
     restore_.emplace(Restore::Parts{options_, out_, roster_.machines(), detector_,
                                     metrics_.stats().checkpoints});
   }
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kCoordinatorTick});
 }
 
 void Coordinator::try_start() {
@@ -139,7 +142,7 @@ void Coordinator::admit_deferred() {
 }
 
 void Coordinator::follow(Startup::Outcome outcome) {
-  if (const Stop* stop = std::get_if<Stop>(&outcome)) return finish(*stop);
+  if (const core::Stop* stop = std::get_if<core::Stop>(&outcome)) return finish(*stop);
   RunState* const state = std::get_if<RunState>(&outcome);
   if (state == nullptr) return;
   startup_.reset();
@@ -152,14 +155,14 @@ void Coordinator::follow(Startup::Outcome outcome) {
   training_->start(requested_);
 }
 
-void Coordinator::end(Stop reason) {
+void Coordinator::end(core::Stop reason) {
   if (training_) return training_->end(std::move(reason));
   finish(reason);
 }
 
-void Coordinator::on(const StopRequested& request) {
+void Coordinator::on(const core::StopRequested& request) {
   if (request.stays) return begin_move();  // The run stays, and only its servers change.
-  const Stop stop{request.exit_code, request.why};
+  const core::Stop stop{request.exit_code, request.why};
   if (shutdown_) return shutdown_->request(stop);
   requested_ = stop;
   // The servers of an earlier coordinator have a model, which must be saved first.
@@ -170,19 +173,19 @@ void Coordinator::advance() {
   if (is_finished_ || !training_) return;
   follow_quarantine();
   if (!shutdown_ && training_->ending()) {
-    const Stop reason = *training_->ending();
-    metrics_.stats().phase = Phase::Finishing;
+    const core::Stop reason = *training_->ending();
+    metrics_.stats().phase = core::Phase::Finishing;
     metrics_.stats().failure = why_it_failed(reason);
     metrics_.record(log_.repeated());
     shutdown_.emplace(Shutdown::Parts{options_, out_, roster_, *training_, evaluations_,
                                       checkpointer_, metrics_.stats()},
                       reason, requested_);
     shutdown_->collect();
-    out_.log(Level::Info, cat("training ends: ", reason.why));
+    out_.log(core::Level::Info, cat("training ends: ", reason.why));
   }
   if (checkpointer_.take_deferred()) training_->checkpoint();
   if (!shutdown_) return;
-  if (const std::optional<Stop> outcome = shutdown_->outcome()) finish(*outcome);
+  if (const std::optional<core::Stop> outcome = shutdown_->outcome()) finish(*outcome);
 }
 
 // This loops, because a worker that leaves or joins may complete an update. That update may expel
@@ -210,25 +213,26 @@ void Coordinator::expel(WorkerId worker) {
             protocol::Expelled{roster_.incarnation(worker), "its push was left out", true});
   held_back_.erase(worker);
   if (training_->quarantine().is_removed(worker)) {
-    failures_.note(failure_of(worker_node(worker), FailureCause::Outlier, kBadGradients));
+    failures_.note(
+        core::failure_of(worker_node(worker), core::FailureCause::Outlier, kBadGradients));
   }
   remove(worker, std::nullopt);
 }
 
-void Coordinator::finish(const Stop& stop) {
+void Coordinator::finish(const core::Stop& stop) {
   if (std::exchange(is_finished_, true)) return;
   best_.flush();
   if (training_ && !shutdown_) metrics_.record(log_.repeated());
-  if (stop.successor != Successor::None) {
-    out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Warning, stop.why);
+  if (stop.successor != core::Successor::None) {
+    out_.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Warning, stop.why);
     return out_.emit(stop);
   }
   // No training has followed the restore. The model may exist only in this process.
   if (const auto& model = options_.history.resume; model && options_.history.restores) {
     metrics_.stats().model.saved = model->version;
-    out_.emit(Save{Save::When::Stopped, *model});
+    out_.emit(core::Save{core::Save::When::Stopped, *model});
   }
-  metrics_.stats().phase = Phase::Done;
+  metrics_.stats().phase = core::Phase::Done;
   metrics_.stats().failure = why_it_failed(stop);
   const auto tell = [&](NodeId node) {
     if (roster_.is_up(node)) out_.send(node, protocol::Finish{stop.exit_code, stop.why});
@@ -236,22 +240,23 @@ void Coordinator::finish(const Stop& stop) {
   for (std::uint32_t w = 0; w < roster_.slots(); ++w) tell(worker_node({w}));
   tell(kEvaluator);
   for (std::uint32_t s = 0; s < options_.servers; ++s) tell(server_node(s));
-  out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Error,
+  out_.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Error,
            cat("the run ends: ", stop.why));
   out_.emit(stop);
 }
 
 // ---- links and processes ----
 
-void Coordinator::on(const PeerUp& up) {
+void Coordinator::on(const core::PeerUp& up) {
   roster_.connected(up.node, out_.now());
   if (up.node.role == Role::Server && roster_.has(up.node)) admission_.server_linked(up.node.index);
 }
 
-void Coordinator::on(const PeerDown& down) {
+void Coordinator::on(const core::PeerDown& down) {
   if (!roster_.has(down.node)) return;
   roster_.disconnected(down.node, out_.now());
-  const Failure failure = failure_of(down.node, FailureCause::Connection, down.why);
+  const core::Failure failure =
+      core::failure_of(down.node, core::FailureCause::Connection, down.why);
   if (down.node.role == Role::Worker) {
     const WorkerId worker{down.node.index};
     if (recovery()) recovery()->forget_deferred(worker);
@@ -265,14 +270,15 @@ void Coordinator::on(const PeerDown& down) {
     if (roster_.evaluator().in) remove_evaluator(failure, true);
   } else if (roster_.servers()[down.node.index].process_id != 0) {
     // Only the link may be broken. The agent tells the user of a real loss.
-    out_.log(Level::Info, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
-                              seconds_text(options_.timeouts.server), " for it"));
+    out_.log(core::Level::Info,
+             cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
+                 seconds_text(options_.timeouts.server), " for it"));
   }
 }
 
-void Coordinator::on(const ProcessDied& died) {
+void Coordinator::on(const core::ProcessDied& died) {
   if (!roster_.has(died.node)) return;
-  const Failure failure = failure_of(died);
+  const core::Failure failure = core::failure_of(died);
   if (died.node.role == Role::Worker) return worker_died({died.node.index}, died);
   if (died.node == kEvaluator) {
     if (roster_.evaluator().in) return remove_evaluator(failure, died.returns);
@@ -284,12 +290,12 @@ void Coordinator::on(const ProcessDied& died) {
   roster_.heard(died.node, out_.now());
   lose_server(cat(to_string(died.node), " ended: ", died.cause,
                   "; its part of the parameters is lost with it"),
-              Successor::None);
+              core::Successor::None);
 }
 
-void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
-  const Failure failure = failure_of(died);
-  lower_memory_limit(metrics_.stats(), out_, died);
+void Coordinator::worker_died(WorkerId worker, const core::ProcessDied& died) {
+  const core::Failure failure = core::failure_of(died);
+  core::lower_memory_limit(metrics_.stats(), out_, died);
   if (!died.returns) roster_.ended(worker);
   if (!died.returns && startup_) startup_->quorum().ended(worker);
   data_set_.forget(worker);
@@ -311,7 +317,7 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
 void Coordinator::end_if_no_worker_is_left() {
   if (!last_death_ || restore_) return;
   // A leader without workers of its own has got the servers from a machine that may come back.
-  const auto is_idle_leader = [](const Machine& each) {
+  const auto is_idle_leader = [](const core::Machine& each) {
     return each.is_local && each.workers == 0;
   };
   const bool may_wait = training_
@@ -323,13 +329,13 @@ void Coordinator::end_if_no_worker_is_left() {
   const auto lives = [&](WorkerId id) { return !roster_.has_ended(id); };
   if (options_.history.restores && std::ranges::any_of(roster_.machines().present_workers(), lives))
     return;
-  const Failure* const known = failures_.last_of_a_worker();
-  const Failure& named = known != nullptr ? *known : *last_death_;
+  const core::Failure* const known = failures_.last_of_a_worker();
+  const core::Failure& named = known != nullptr ? *known : *last_death_;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
 }
 
-void Coordinator::on(const MachinesChanged& changed) {
-  const Machines::Change change = roster_.update(changed.machines);
+void Coordinator::on(const core::MachinesChanged& changed) {
+  const core::Machines::Change change = roster_.update(changed.machines);
   metrics_.resize(roster_.slots());
   if (training_) training_->resize(roster_.slots());
   if (startup_) startup_->machines_changed(change);
@@ -340,9 +346,10 @@ void Coordinator::on(const MachinesChanged& changed) {
     data_set_.forget(worker);
     if (restore_) restore_->forget(worker);
     if (training_ && training_->is_leaving(worker)) remove(worker, std::nullopt);
-    remove(worker, failure_of(node, FailureCause::Connection, "the run has lost its machine"));
+    remove(worker,
+           core::failure_of(node, core::FailureCause::Connection, "the run has lost its machine"));
     roster_.disconnected(node, out_.now());
-    out_.emit(Disconnect{node});
+    out_.emit(core::Disconnect{node});
   }
   roster_.settle({.come = change.come});
   for (const WorkerId worker : change.fresh) {
@@ -354,7 +361,7 @@ void Coordinator::on(const MachinesChanged& changed) {
 }
 
 // failure: null if the worker leaves in order.
-void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
+void Coordinator::remove(WorkerId worker, std::optional<core::Failure> failure) {
   if (!roster_.leave(worker, out_.now())) return;
   if (failure) failures_.note(*failure);
   if (training_) return training_->leave(worker, failure ? Departure::Lost : Departure::Orderly);
@@ -363,7 +370,7 @@ void Coordinator::remove(WorkerId worker, std::optional<Failure> failure) {
   try_start();
 }
 
-void Coordinator::remove_evaluator(Failure failure, bool returns) {
+void Coordinator::remove_evaluator(core::Failure failure, bool returns) {
   roster_.evaluator().in = false;
   roster_.evaluator().is_gone = !returns;
   evaluations_.forget();
@@ -372,7 +379,7 @@ void Coordinator::remove_evaluator(Failure failure, bool returns) {
 }
 
 // Once the last model is collected, only its evaluation needs the servers.
-void Coordinator::lose_server(const std::string& why, Successor successor) {
+void Coordinator::lose_server(const std::string& why, core::Successor successor) {
   if (!shutdown_ || !shutdown_->has_model()) {
     return finish({.exit_code = ExitCode::Failed, .why = why, .successor = successor});
   }
@@ -383,7 +390,7 @@ void Coordinator::lose_server(const std::string& why, Successor successor) {
 
 // The coordinator was frozen since its last step. No wait counts that time, because the coordinator
 // could hear nobody, and would now give up on healthy processes.
-void Coordinator::on(const LeaseRenewed&) {
+void Coordinator::on(const core::LeaseRenewed&) {
   const Duration lost = out_.now() - stats().now;
   roster_.forgive_silence(out_.now());
   if (startup_) startup_->postpone(lost);
@@ -393,19 +400,20 @@ void Coordinator::on(const LeaseRenewed&) {
   if (shutdown_) shutdown_->postpone(lost);
 }
 
-void Coordinator::on(const TimerFired& fired) {
-  if (fired.id == TimerId::Tick) tick();
-  if (fired.id == TimerId::Wake && training_) training_->take_over_from_late_workers();
+void Coordinator::on(const core::TimerFired& fired) {
+  if (fired.id == core::TimerId::Tick) tick();
+  if (fired.id == core::TimerId::Wake && training_) training_->take_over_from_late_workers();
 }
 
 void Coordinator::tick() {
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kCoordinatorTick});
   if (detector_.tick() && roster_.evaluator().in) {
     for (const protocol::Evaluate& question : evaluations_.open()) out_.send(kEvaluator, question);
   }
   if (const auto server = detector_.lost_server(metrics_.stats().server_silence)) {
     const NodeId node = server_node(*server);
-    if (!stats().model.saved) failures_.note(failure_of(node, FailureCause::Silence, "was silent"));
+    if (!stats().model.saved)
+      failures_.note(core::failure_of(node, core::FailureCause::Silence, "was silent"));
     lose_server(cat(to_string(node), " has been silent for ",
                     seconds_text(stats().server_silence[*server]),
                     "; its part of the parameters is lost with it"));
@@ -439,13 +447,13 @@ void Coordinator::tick() {
 
 // The scripts cannot join before they know the set, so their time to start begins after this wait.
 void Coordinator::await_data_set() {
-  if (const std::optional<Stop> stop = data_set_.tick()) return end(*stop);
+  if (const std::optional<core::Stop> stop = data_set_.tick()) return end(*stop);
   if (startup_ && data_set_.is_waiting()) startup_->postpone(kCoordinatorTick);
 }
 
 // The next coordinator does not know the strikes. It would wait for a banned main worker again, and
 // regroup forever.
-void Coordinator::regroup(const Stop& stop) {
+void Coordinator::regroup(const core::Stop& stop) {
   const WorkerId main = roster_.machines().main();
   if (training_->expects_push() || !training_->quarantine().holds_back(main)) return finish(stop);
   end({ExitCode::Failed,
@@ -457,9 +465,9 @@ void Coordinator::watch_partitions() {
   if (is_finished_ ||
       (training_ ? training_->ending().has_value() : !startup_->awaits_partitions()))
     return;
-  if (const std::optional<Stop> stop = partitions_.tick()) return end(*stop);
+  if (const std::optional<core::Stop> stop = partitions_.tick()) return end(*stop);
   if (!checkpointer_.is_idle() || !partitions_.take_save_request() || !training_) return;
-  out_.log(Level::Warning, "the run saves a checkpoint before it waits");
+  out_.log(core::Level::Warning, "the run saves a checkpoint before it waits");
   training_->request_checkpoint();
 }
 
@@ -468,24 +476,24 @@ void Coordinator::remove_silent() {
       [&](std::span<const WorkerId> silent) { return training_ && training_->waits_for(silent); });
   for (const WorkerId worker : workers) {
     if (training_ && training_->is_leaving(worker)) continue;  // Training will dismiss it.
-    remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
-                              cat("was silent for ", seconds_text(limit))));
-    out_.emit(Disconnect{worker_node(worker)});
+    remove(worker, core::failure_of(worker_node(worker), core::FailureCause::Silence,
+                                    cat("was silent for ", seconds_text(limit))));
+    out_.emit(core::Disconnect{worker_node(worker)});
   }
   if (!detector_.is_evaluator_silent()) return;
-  out_.emit(Disconnect{kEvaluator});
-  remove_evaluator(failure_of(kEvaluator, FailureCause::Silence, "was silent"), true);
+  out_.emit(core::Disconnect{kEvaluator});
+  remove_evaluator(core::failure_of(kEvaluator, core::FailureCause::Silence, "was silent"), true);
 }
 
 // ---- checkpoints ----
 
-void Coordinator::on(const Saved& saved) {
+void Coordinator::on(const core::Saved& saved) {
   if (saved.is_best) return best_.written(saved);
   checkpointer_.written(saved, !shutdown_ || !shutdown_->has_model());
 }
 
 // If a checkpoint is on its way already, whoever waits will ask again.
-void Coordinator::on(const SaveNow&) {
+void Coordinator::on(const core::SaveNow&) {
   if (training_ && !shutdown_ && checkpointer_.is_idle()) training_->request_checkpoint();
 }
 
@@ -498,25 +506,26 @@ void Coordinator::begin_move() {
 
 // A later update would be lost, so the coordinator reads only the parts of the checkpoint. If one
 // of them does not come, its successor goes on with the present servers.
-void Coordinator::advance_move(const Input& input) {
+void Coordinator::advance_move(const core::Input& input) {
   const auto stay = [&](const std::string& why) {
     finish({.why = cat("the parameters stay where they are: ", why),
-            .successor = Successor::Coordinator});
+            .successor = core::Successor::Coordinator});
   };
   if (is_finished_) return;
-  if (const auto* received = std::get_if<Received>(&input)) {
+  if (const auto* received = std::get_if<core::Received>(&input)) {
     if (std::holds_alternative<protocol::ShardState>(received->message)) on(*received);
     // The checkpoint may wait behind an earlier update that lacks its norm.
     if (std::holds_alternative<protocol::ShardNorms>(received->message)) on(*received);
-  } else if (const auto* saved = std::get_if<Saved>(&input)) {
+  } else if (const auto* saved = std::get_if<core::Saved>(&input)) {
     if (saved->is_best) return on(*saved);
     if (!saved->problem.empty()) return stay(saved->problem);
     on(*saved);
-    finish({.why = "the parameters move to other servers", .successor = Successor::Generation});
-  } else if (const auto* down = std::get_if<PeerDown>(&input)) {
+    finish(
+        {.why = "the parameters move to other servers", .successor = core::Successor::Generation});
+  } else if (const auto* down = std::get_if<core::PeerDown>(&input)) {
     if (down->node.role == Role::Server && checkpointer_.missing_server()) stay(down->why);
-  } else if (std::holds_alternative<TimerFired>(input)) {
-    out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
+  } else if (std::holds_alternative<core::TimerFired>(input)) {
+    out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kCoordinatorTick});
     const Duration limit = options_.timeouts.silence + roster_.transfer_time();
     if (checkpointer_.missing_server() && out_.now() - *moves_since_ > limit)
       stay("a server has not sent its part");
@@ -528,13 +537,13 @@ void Coordinator::advance_move(const Input& input) {
 // A host that was cut off may still have a server of an earlier generation. A server of this
 // generation counts once it has promised to obey no earlier coordinator.
 bool Coordinator::is_ours(std::uint32_t server, const protocol::Register& message) {
-  const RunHistory& history = options_.history;
+  const core::RunHistory& history = options_.history;
   if (message.generation == history.generation && message.term == history.term) return true;
   roster_.distrust(server);
   if (message.generation == history.generation) {
     out_.send(server_node(server), protocol::Lead{history.generation, history.term});
   } else {
-    out_.emit(Disconnect{server_node(server)});
+    out_.emit(core::Disconnect{server_node(server)});
     roster_.disconnected(server_node(server), out_.now());
   }
   return false;
@@ -553,7 +562,8 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Register& me
                            ", but it had acknowledged decision ", log_.done(server)));
   }
   if (startup_) {
-    if (const std::optional<Stop> stop = startup_->take(server, message)) return finish(*stop);
+    if (const std::optional<core::Stop> stop = startup_->take(server, message))
+      return finish(*stop);
   }
   admission_.configure(server);
   log_.send_missing(server);
@@ -597,14 +607,15 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) 
 
 void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& head,
                               const Payload& payload) {
-  std::optional<Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
+  std::optional<core::Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
   if (!checkpoint) return;
-  if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
+  if (const Status finite = core::check_finite(*checkpoint);
+      !finite) {  // The earlier checkpoints stay.
     return finish(
         {ExitCode::Failed, cat(to_string(finite.error()), ". ", training_->norms().remedy())});
   }
   if (shutdown_) return shutdown_->save(std::move(*checkpoint));
-  checkpointer_.write(Save::When::Running, std::move(*checkpoint));
+  checkpointer_.write(core::Save::When::Running, std::move(*checkpoint));
 }
 
 // ---- messages of workers ----
@@ -644,14 +655,14 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
     metrics_.stats().model.max_shards = limit;
     if (0 < limit && limit < options_.servers) {
       return finish({.why = cat("the model is too small for ", options_.servers, " servers"),
-                     .successor = Successor::Generation});
+                     .successor = core::Successor::Generation});
     }
   }
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
   if (admitted->replaces) {
-    failures_.note(failure_of(worker_node(worker), FailureCause::Connection,
-                              "it came back before it was missed"));
+    failures_.note(core::failure_of(worker_node(worker), core::FailureCause::Connection,
+                                    "it came back before it was missed"));
     training_ ? training_->leave(worker, Departure::Lost) : startup_->left(worker);
   }
   const bool is_adopted =
@@ -685,7 +696,8 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   metrics_.reported(worker, progress);
   if (const GradientCode* const code = strategy_.code()) {
     const auto size_at = std::bind_front(&GradientCode::low_rank_size, code);
-    metrics_.stats().model.layers = largest_layers(roster_.tensors(), progress.ranks, size_at);
+    metrics_.stats().model.layers =
+        core::largest_layers(roster_.tensors(), progress.ranks, size_at);
   }
   if (code_watch_) code_watch_->take_ranks(progress.ranks);
   if (!progress.problem.empty()) return;
@@ -694,7 +706,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   metrics_.stepped(worker, progress, strategy_.partitions_of(worker), strategy_.holders().sizes());
   if (training_) training_->take(worker, progress);
   if (auto warning = slowdown_.take(out_.now(), worker, progress))
-    out_.log(Level::Warning, std::move(*warning));
+    out_.log(core::Level::Warning, std::move(*warning));
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& timing) {
@@ -711,14 +723,14 @@ void Coordinator::from_worker(WorkerId worker, const protocol::LearningRates& ra
 
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {
   if (finding.effect == protocol::Finding::Effect::Unchecked) {
-    add_reason(metrics_.stats().pushes.unchecked, {finding.kind, finding.text});
+    core::add_reason(metrics_.stats().pushes.unchecked, {finding.kind, finding.text});
   } else {
     metrics_.differs({finding.kind, finding.text});
   }
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye) {
-  out_.log(Level::Info, cat("worker ", worker, " leaves"));
+  out_.log(core::Level::Info, cat("worker ", worker, " leaves"));
   if (!training_ || !training_->awaits_last_push(worker, goodbye)) remove(worker, std::nullopt);
 }
 
@@ -753,7 +765,7 @@ void Coordinator::from_node(NodeId node, const protocol::Join& join) {
 void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated,
                             const Payload& weights) {
   if (node != kEvaluator) return;
-  const std::optional<EvaluationStats> evaluation = evaluations_.answered(evaluated);
+  const std::optional<core::EvaluationStats> evaluation = evaluations_.answered(evaluated);
   if (!evaluation) return;
   best_.take(*evaluation, weights);
   if (metrics_.evaluated(*evaluation) && options_.evaluation.stop_at_target) {
@@ -764,13 +776,14 @@ void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated,
 
 void Coordinator::from_node(NodeId node, const protocol::Failed& failed) {
   if (!roster_.has(node)) return;
-  Failure failure = failure_of(node, FailureCause::Error, failed.why);
+  core::Failure failure = core::failure_of(node, core::FailureCause::Error, failed.why);
   failure.exit_code = static_cast<int>(failed.exit_code);
   if (node.role == Role::Worker) return remove({node.index}, failure);
   if (node == kEvaluator) return remove_evaluator(failure, true);
   failures_.note(failure);
-  lose_server(cat(to_string(node), " failed: ", failure.text),
-              failed.exit_code == ExitCode::Usage ? Successor::None : Successor::Generation);
+  lose_server(cat(to_string(node), " failed: ", failure.text), failed.exit_code == ExitCode::Usage
+                                                                   ? core::Successor::None
+                                                                   : core::Successor::Generation);
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Ping& ping) {
@@ -784,4 +797,4 @@ void Coordinator::from_node(NodeId node, const protocol::Pong& pong) {
   if (auto failure = hangs_.take(worker, pong.activity)) remove(worker, std::move(failure));
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -20,7 +20,7 @@
 // them who is in the run, who trains which samples, and in which order pushes count. Otherwise the
 // shards would belong to different models (ADR 1). The coordinator decides from small reports, and
 // no gradient passes through it. ../README.md follows one push.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Leads a run. It checks who sent each input, and passes the input to the part that it concerns.
 // The run goes through three stages, and each hands its result to the next:
@@ -38,29 +38,32 @@ class Coordinator {
   Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy);
   Coordinator(const Coordinator&) = delete;  // Its parts refer to each other.
 
-  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+  core::Outputs step(Time now, const core::Input& input,
+                     core::Outputs outputs = {});  // Appends to `outputs`.
 
   // The statistics as of the last step.
-  const RunStats& stats() const { return metrics_.stats(); }
+  const core::RunStats& stats() const { return metrics_.stats(); }
   // The same at a later time, with the waits that are still open.
-  RunStats stats_at(Time now) const { return metrics_.stats_at(now); }
+  core::RunStats stats_at(Time now) const { return metrics_.stats_at(now); }
   std::uint64_t decisions() const { return log_.last(); }
   const Training* training() const { return training_ ? &*training_ : nullptr; }  // null: not yet
   // The model for empty servers. It is null if a worker makes a new one, and during training.
-  const std::shared_ptr<const Checkpoint>& first_model() const { return options_.history.resume; }
+  const std::shared_ptr<const core::Checkpoint>& first_model() const {
+    return options_.history.resume;
+  }
 
  private:
-  void on(const Started&);
-  void on(const Received& received);
-  void on(const PeerUp& up);
-  void on(const PeerDown& down);
-  void on(const TimerFired& fired);
-  void on(const ProcessDied& died);
-  void on(const MachinesChanged& changed);
-  void on(const StopRequested& request);
-  void on(const Saved& saved);
-  void on(const SaveNow&);
-  void on(const LeaseRenewed&);
+  void on(const core::Started&);
+  void on(const core::Received& received);
+  void on(const core::PeerUp& up);
+  void on(const core::PeerDown& down);
+  void on(const core::TimerFired& fired);
+  void on(const core::ProcessDied& died);
+  void on(const core::MachinesChanged& changed);
+  void on(const core::StopRequested& request);
+  void on(const core::Saved& saved);
+  void on(const core::SaveNow&);
+  void on(const core::LeaseRenewed&);
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
 
@@ -100,30 +103,30 @@ class Coordinator {
   void tick();
   void await_data_set();
   void watch_partitions();
-  void regroup(const Stop& stop);
+  void regroup(const core::Stop& stop);
   void remove_silent();
-  void worker_died(WorkerId worker, const ProcessDied& died);
+  void worker_died(WorkerId worker, const core::ProcessDied& died);
   void end_if_no_worker_is_left();
-  void remove(WorkerId worker, std::optional<Failure> failure);
-  void remove_evaluator(Failure failure, bool returns);
-  void lose_server(const std::string& why, Successor successor = Successor::Generation);
+  void remove(WorkerId worker, std::optional<core::Failure> failure);
+  void remove_evaluator(core::Failure failure, bool returns);
+  void lose_server(const std::string& why, core::Successor successor = core::Successor::Generation);
   bool is_ours(std::uint32_t server, const protocol::Register& message);
   void admit_deferred();
   void begin_move();
-  void advance_move(const Input& input);
+  void advance_move(const core::Input& input);
 
   // From stage to stage.
   void try_start();
   void advance_restore();
   void follow(Startup::Outcome outcome);
-  void end(Stop reason);
+  void end(core::Stop reason);
   void follow_quarantine();
   void expel(WorkerId worker);
   void advance();
-  void finish(const Stop& stop);
+  void finish(const core::Stop& stop);
 
   CoordinatorOptions options_;
-  Outbox out_;
+  core::Outbox out_;
   Strategy strategy_;
   Metrics metrics_;
   Roster roster_;
@@ -132,7 +135,7 @@ class Coordinator {
   BestModel best_{options_, out_, roster_, metrics_.stats().checkpoints.newest};
   FailureLog failures_;
   FailureDetector detector_;
-  HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
+  core::HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
   ScriptStates scripts_{options_, out_, roster_, metrics_.stats()};
   Checkpointer checkpointer_;
   Admission admission_;
@@ -145,11 +148,11 @@ class Coordinator {
   std::optional<Training> training_;           // from then on
   std::optional<CodeWatch> code_watch_;        // the same, with a gradient code
   std::optional<Shutdown> shutdown_;           // once training has ended
-  std::optional<Stop> requested_;              // by the user or the agent, and not obeyed yet
+  std::optional<core::Stop> requested_;        // by the user or the agent, and not obeyed yet
   std::map<WorkerId, Incarnation> held_back_;  // Workers that are ready, but in quarantine.
   std::optional<Time> moves_since_;            // The coordinator saves the model for other servers.
-  std::optional<Failure> last_death_;          // of a worker
+  std::optional<core::Failure> last_death_;    // of a worker
   bool is_finished_ = false;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 TEST_F(CoordinatorTest, NewDecisionsDoNotPutOffTheRepetitionOfALostOne) {
   make("asp");
@@ -11,7 +11,7 @@ TEST_F(CoordinatorTest, NewDecisionsDoNotPutOffTheRepetitionOfALostOne) {
   held({{0}, 1, 1});
   say(server_node(0), protocol::Decided{coordinator_->decisions(), 0});
   now_ += milliseconds(800);
-  EXPECT_THAT(receivers<protocol::Decide>(step(TimerFired{TimerId::Tick})),
+  EXPECT_THAT(receivers<protocol::Decide>(step(core::TimerFired{core::TimerId::Tick})),
               ::testing::AllOf(SizeIs(::testing::Ge(2)), ::testing::Each(server_node(1))));
 }
 
@@ -22,11 +22,11 @@ TEST_F(CoordinatorTest, RepeatsADecisionUntilItIsDone) {
   const std::uint64_t number = coordinator_->decisions();
   say(server_node(0), protocol::Decided{number, 0});
   now_ += seconds(2);
-  EXPECT_THAT(receivers<protocol::Decide>(step(TimerFired{TimerId::Tick})),
+  EXPECT_THAT(receivers<protocol::Decide>(step(core::TimerFired{core::TimerId::Tick})),
               ::testing::Each(server_node(1)));
   say(server_node(1), protocol::Decided{number, 3});
   now_ += seconds(2);
-  EXPECT_THAT(sent<protocol::Decide>(step(TimerFired{TimerId::Tick})), IsEmpty());
+  EXPECT_THAT(sent<protocol::Decide>(step(core::TimerFired{core::TimerId::Tick})), IsEmpty());
   EXPECT_EQ(stats().pushes.repeated, 3U);
 }
 
@@ -46,4 +46,4 @@ TEST_F(CoordinatorTest, OnlyServersReportPushesAndOnlyTheAgentIsBelieved) {
   EXPECT_THAT(say(worker_node({0}), protocol::Finish{}), IsEmpty());
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

@@ -4,7 +4,7 @@
 #include <cmath>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 bool lacks_norms(const protocol::Decide& decide) {
@@ -82,4 +82,4 @@ void DecisionLog::send_missing(std::uint32_t server) {
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

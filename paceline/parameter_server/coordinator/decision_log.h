@@ -7,7 +7,7 @@
 #include "paceline/base/time.h"
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Two pushes may reach two servers in different order, and a broken link may lose a decision.
 // Servers that applied whatever arrives would end with shards of different models. So a server
@@ -25,7 +25,7 @@ class DecisionLog {
  public:
   static constexpr Duration kRepeat = std::chrono::milliseconds(1500);
 
-  DecisionLog(std::uint32_t servers, Outbox& out) : out_(out), servers_(servers) {}
+  DecisionLog(std::uint32_t servers, core::Outbox& out) : out_(out), servers_(servers) {}
 
   // Numbers the decision, and sends it to all servers.
   const protocol::Decide& publish(protocol::Decide decide);
@@ -57,10 +57,10 @@ class DecisionLog {
     Time sent{};  // Last time that it got its missing decisions, or carried one out.
     protocol::ShardNorms norms = {};  // Its newest answer.
   };
-  Outbox& out_;
+  core::Outbox& out_;
   std::vector<Server> servers_;
   std::deque<protocol::Decide> kept_;  // The newest decisions.
   std::uint64_t last_ = 0;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -4,13 +4,13 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace decision_log_test {
 
 using std::chrono::seconds;
 
-const protocol::Decide& decide_in(const Output& output) {
-  return std::get<protocol::Decide>(std::get<Send>(output).message);
+const protocol::Decide& decide_in(const core::Output& output) {
+  return std::get<protocol::Decide>(std::get<core::Send>(output).message);
 }
 
 class DecisionLogTest : public ::testing::Test {
@@ -22,11 +22,11 @@ class DecisionLogTest : public ::testing::Test {
     out_.begin(now, sent_);
     log_.send_overdue(server);
     std::vector<std::uint64_t> numbers;
-    for (const Output& output : sent_) numbers.push_back(decide_in(output).number);
+    for (const core::Output& output : sent_) numbers.push_back(decide_in(output).number);
     return numbers;
   }
-  Outputs sent_;
-  Outbox out_;
+  core::Outputs sent_;
+  core::Outbox out_;
   DecisionLog log_{2, out_};
 };
 
@@ -57,4 +57,4 @@ TEST_F(DecisionLogTest, BelievesNoAbsurdAnswer) {
 }
 
 }  // namespace decision_log_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 bool Evaluations::is_due(std::uint64_t samples) {
   previous_samples_ = std::exchange(samples_, samples);
@@ -12,7 +12,7 @@ bool Evaluations::is_due(std::uint64_t samples) {
   return true;
 }
 
-protocol::Evaluate Evaluations::ask(const EvaluationStats& what, bool last) {
+protocol::Evaluate Evaluations::ask(const core::EvaluationStats& what, bool last) {
   const protocol::Evaluate question{.number = ++number_,
                                     .version = what.version,
                                     .skip_older = last && purpose_ == Purpose::Curve,
@@ -24,13 +24,13 @@ protocol::Evaluate Evaluations::ask(const EvaluationStats& what, bool last) {
   return open_.back().question;
 }
 
-std::optional<EvaluationStats> Evaluations::answered(const protocol::Evaluated& answer) {
+std::optional<core::EvaluationStats> Evaluations::answered(const protocol::Evaluated& answer) {
   while (!open_.empty() && open_.front().question.number < answer.number) open_.pop_front();
   if (open_.empty() || open_.front().question.number != answer.number) return std::nullopt;
   const Open open = std::move(open_.front());
   open_.pop_front();
   if (answer.version != open.question.version) return std::nullopt;  // The servers had moved on.
-  EvaluationStats stats = open.stats;
+  core::EvaluationStats stats = open.stats;
   stats.accuracy = answer.accuracy;
   stats.loss = answer.loss;
   stats.recall = answer.recall;
@@ -51,4 +51,4 @@ std::optional<protocol::Evaluate> Evaluations::make_last(Version version) {
   return found->question;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

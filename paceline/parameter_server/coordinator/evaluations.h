@@ -8,7 +8,7 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Decides which versions the evaluator measures, and tracks the open requests.
 //
@@ -31,9 +31,9 @@ class Evaluations {
   bool is_full() const { return open_.size() >= kWaitingMax; }
 
   // `what` has no results yet. If `last` is set, the requests that still wait are skipped.
-  protocol::Evaluate ask(const EvaluationStats& what, bool last = false);
+  protocol::Evaluate ask(const core::EvaluationStats& what, bool last = false);
   // Returns null if the request is unknown or answered, or if the answer has another version.
-  std::optional<EvaluationStats> answered(const protocol::Evaluated& answer);
+  std::optional<core::EvaluationStats> answered(const protocol::Evaluated& answer);
   // Call it when the evaluator is gone, because its open requests are lost.
   void forget() { open_.clear(); }
   // Returns the requests to repeat, because requests and answers may be lost.
@@ -44,7 +44,7 @@ class Evaluations {
  private:
   struct Open {
     protocol::Evaluate question;
-    EvaluationStats stats;
+    core::EvaluationStats stats;
   };
   std::uint64_t every_;
   std::uint64_t next_at_;  // samples
@@ -55,4 +55,4 @@ class Evaluations {
   std::deque<Open> open_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

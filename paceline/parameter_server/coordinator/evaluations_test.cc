@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace evaluations_test {
 
 TEST(Evaluations, AreDueOnceForSoManySamples) {
@@ -49,4 +49,4 @@ TEST(SkippedEvaluations, AnEvaluationKnowsWhenThePreviousOneWasDue) {
   EXPECT_EQ(previous_due({400}), 300U) << "a new coordinator";
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // A low-rank code keeps its sketches, because the shards are cut for them.
@@ -58,4 +58,4 @@ std::optional<std::string> FullDataGroup::weakness() const {
              " workers. Until they join, the run trains without redundancy");
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

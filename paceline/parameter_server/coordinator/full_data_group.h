@@ -3,7 +3,7 @@
 #include "paceline/parameter_server/coordinator/code_group.h"
 #include "paceline/parameter_server/coordinator/options.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The code of a run in which each worker has all data.
 //
@@ -26,4 +26,4 @@ class FullDataGroup final : public CodeGroup {
   bool is_fallback_ = false;  // It adds no redundancy.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A rare sample can have a huge gradient too, but the next one is usual again. After an explosion
 // the next gradient is even larger, or not finite.
@@ -35,4 +35,4 @@ std::string GradientNorms::remedy() const {
          "with stale gradients, but gives rare samples less weight";
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

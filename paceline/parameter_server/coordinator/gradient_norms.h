@@ -5,7 +5,7 @@
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 #include "paceline/parameter_server/coordinator/push_tracker.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Follows the norms of the applied gradients. At a high learning rate, stale gradients make SGD
 // oscillate, and then the norms explode. Clipping prevents that. But it also takes the weight from
@@ -40,4 +40,4 @@ class GradientNorms {
   bool has_diverged_ = false;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

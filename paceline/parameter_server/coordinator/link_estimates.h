@@ -7,7 +7,7 @@
 #include "paceline/core/machines.h"
 #include "paceline/core/run_stats.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Estimates the link between each worker and the servers on other hosts, for WorkerStats::link.
 //
@@ -18,7 +18,8 @@ namespace paceline::core::ps {
 class LinkEstimates {
  public:
   // Both references outlive the estimates.
-  LinkEstimates(const Machines& machines, RunStats& stats) : machines_(machines), stats_(stats) {}
+  LinkEstimates(const core::Machines& machines, core::RunStats& stats)
+      : machines_(machines), stats_(stats) {}
 
   void joined(WorkerId worker);
   void pushed(WorkerId worker, const protocol::Arrival& push);
@@ -29,7 +30,7 @@ class LinkEstimates {
   class Transfers {
    public:
     void add(const protocol::Arrival& arrival);
-    double correct(const LinkStats& link) const;  // Returns the bytes per second.
+    double correct(const core::LinkStats& link) const;  // Returns the bytes per second.
 
    private:
     struct Transfer {
@@ -43,11 +44,11 @@ class LinkEstimates {
     Transfers down;
   };
 
-  std::optional<LinkStats> measured_by_hosts(WorkerId worker) const;
+  std::optional<core::LinkStats> measured_by_hosts(WorkerId worker) const;
 
-  const Machines& machines_;
-  RunStats& stats_;
+  const core::Machines& machines_;
+  core::RunStats& stats_;
   std::map<WorkerId, Directions> directions_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

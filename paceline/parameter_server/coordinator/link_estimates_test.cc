@@ -2,14 +2,15 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps::link_estimates_test {
+namespace paceline::parameter_server::link_estimates_test {
 
 // The host has measured 4 MB/s and 80 ms. Returns the estimate in MB/s, after transfers of `bytes`
 // with these rates in MB/s.
 double estimate_after(std::uint64_t bytes, std::uint64_t up, std::uint64_t down) {
-  Machine far{.first_worker = 1, .workers = 1, .bytes_per_second = 4'000'000, .round_trip = 0.08};
-  const Machines machines({{.workers = 1, .is_local = true, .servers = {0}}, far}, 1);
-  RunStats stats;
+  core::Machine far{
+      .first_worker = 1, .workers = 1, .bytes_per_second = 4'000'000, .round_trip = 0.08};
+  const core::Machines machines({{.workers = 1, .is_local = true, .servers = {0}}, far}, 1);
+  core::RunStats stats;
   stats.workers.resize(2);
   LinkEstimates links(machines, stats);
   for (const std::uint32_t rank : {0U, 1U}) links.joined({rank});
@@ -34,4 +35,4 @@ TEST(LinkEstimates, TheSlowerDirectionOfRealTransfersReplacesTheHostsMeasurement
   EXPECT_EQ(estimate_after(1'000, 10, 10), 4);
 }
 
-}  // namespace paceline::core::ps::link_estimates_test
+}  // namespace paceline::parameter_server::link_estimates_test

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Noise only makes an exchange slower, so the fastest one of these steps counts.
@@ -53,4 +53,4 @@ void LinkTrial::exchanged(Step step, double seconds) {
   if (exchanges.size() > (is_quantized ? kTrialSteps : kRelapseSteps)) exchanges.pop_front();
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

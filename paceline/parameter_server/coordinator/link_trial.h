@@ -8,7 +8,7 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Checks whether one worker still needs quantization. The estimate of its link may be too
 // low, because quantized transfers are short. So the worker tries a few steps in float32 now and
@@ -42,4 +42,4 @@ class LinkTrial {
   std::deque<double> float32_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

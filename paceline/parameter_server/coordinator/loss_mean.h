@@ -4,7 +4,7 @@
 #include <cstddef>
 #include <vector>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The weighted mean of a running mean for each source of losses. A source is a worker, or a
 // partition of the data. A loss costs O(1), amortised. The sums are recomputed after as many losses
@@ -55,4 +55,4 @@ class LossMean {
   std::size_t noted_ = 0;  // Losses since sum_up().
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace loss_mean_test {
 
 TEST(LossMean, IsTheMeanOfTheWorkersRunningMeans) {
@@ -50,4 +50,4 @@ TEST(LossMean, GetsOverALossThatIsNoNumber) {
 }
 
 }  // namespace loss_mean_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

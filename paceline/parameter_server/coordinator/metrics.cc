@@ -8,7 +8,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::size_t kMaxListedSkips = 100;
@@ -16,24 +16,25 @@ constexpr std::size_t kMaxProblem = 2000;  // bytes
 
 }  // namespace
 
-Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
+Metrics::Metrics(const CoordinatorOptions& options, core::Outbox& out)
     : options_(options),
       out_(out),
-      stats_(options.history.before.value_or(RunStats{.samples = {.budget = options.samples}})) {
-  stats_.phase = Phase::Starting;
+      stats_(
+          options.history.before.value_or(core::RunStats{.samples = {.budget = options.samples}})) {
+  stats_.phase = core::Phase::Starting;
   stats_.training = false;
   stats_.server_silence.clear();
   stats_.model.saved.reset();
-  for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
+  for (core::WorkerStats& worker : stats_.workers) worker.state = core::WorkerStats::State::Out;
   resize(options.machines.empty() ? options.workers : 0);
-  const Checkpoint* const checkpoint = options.history.resume.get();
-  stats_.checkpoints.newest = checkpoint ? checkpoint->saved_progress() : SavedProgress{};
+  const core::Checkpoint* const checkpoint = options.history.resume.get();
+  stats_.checkpoints.newest = checkpoint ? checkpoint->saved_progress() : core::SavedProgress{};
   stats_.checkpoints.awaits_beyond.reset();
   begin_at(checkpoint);
   if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;
 }
 
-void Metrics::begin_at(const Checkpoint* model) {
+void Metrics::begin_at(const core::Checkpoint* model) {
   stats_.version = model ? model->version : 0;
   stats_.samples.applied = model ? model->in_units(model->samples) : 0;
   stats_.samples.skipped = model ? model->in_units(model->samples_skipped) : 0;
@@ -44,8 +45,8 @@ void Metrics::resize(std::uint32_t workers) {
   waits_since_.resize(stats_.workers.size());
 }
 
-RunStats Metrics::stats_at(Time now) const {
-  RunStats stats = stats_;
+core::RunStats Metrics::stats_at(Time now) const {
+  core::RunStats stats = stats_;
   stats.now = now;
   for (std::size_t w = 0; w < waits_since_.size(); ++w) {
     if (waits_since_[w]) stats.workers[w].waited += now - *waits_since_[w];
@@ -61,7 +62,7 @@ void Metrics::set_progress(Version version, const Ledger& ledger) {
 }
 
 void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
-  stats_.phase = Phase::Training;
+  stats_.phase = core::Phase::Training;
   stats_.training = true;
   if (options_.history.term == 0 || stats_.last_applied == Time{}) {
     stats_.started = stats_.last_applied = out_.now();
@@ -75,8 +76,8 @@ void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
 void Metrics::log_epoch() {
   if (stats_.samples.applied / epoch_ <= epochs_) return;
   epochs_ = stats_.samples.applied / epoch_;
-  const TrainedAgain& again = stats_.samples.again;
-  out_.log(Level::Info,
+  const core::TrainedAgain& again = stats_.samples.again;
+  out_.log(core::Level::Info,
            cat("epoch ", epochs_, " is over: ", stats_.samples.applied, " ", options_.unit(),
                " trained once, ", again.all(), " again (a worker was lost: ", again.worker,
                ", the coordinator: ", again.coordinator, ", a server: ", again.server, "), ",
@@ -97,10 +98,10 @@ void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
 void Metrics::note_problem(WorkerId id, const protocol::Progress& progress) {
   const std::string problem = progress.problem.substr(0, kMaxProblem);
   const bool is_new = std::exchange(problems_[id], problem) != problem;
-  out_.log(is_new ? Level::Warning : Level::Info,
+  out_.log(is_new ? core::Level::Warning : core::Level::Info,
            cat("worker ", id, " has no gradient at its step ", progress.step, ": ", problem),
-           about(id));
-  for (Skipped& skipped : stats_.skipped) {
+           core::about(id));
+  for (core::Skipped& skipped : stats_.skipped) {
     if (skipped.worker == id && skipped.step == progress.step) skipped.why = problem;
   }
 }
@@ -113,8 +114,8 @@ std::string Metrics::last_problem(WorkerId id) const {
 void Metrics::stepped(WorkerId id, const protocol::Progress& progress,
                       std::span<const std::uint32_t> partitions,
                       std::span<const std::uint64_t> sizes) {
-  const Duration took = duration_of(progress.compute_nanoseconds);
-  WorkerStats& worker = stats_.workers[id.value];
+  const Duration took = core::duration_of(progress.compute_nanoseconds);
+  core::WorkerStats& worker = stats_.workers[id.value];
   worker.compute = took;
   worker.busy += took;
   worker.loss = progress.loss;
@@ -131,13 +132,13 @@ void Metrics::stepped(WorkerId id, const protocol::Progress& progress,
 
 void Metrics::pushed(WorkerId id) {
   ++stats_.workers[id.value].steps;
-  stats_.workers[id.value].state = WorkerStats::State::Waiting;
+  stats_.workers[id.value].state = core::WorkerStats::State::Waiting;
   waits_since_[id.value] = out_.now();
 }
 
 void Metrics::released(WorkerId id) {
-  WorkerStats& worker = stats_.workers[id.value];
-  worker.state = WorkerStats::State::Computing;
+  core::WorkerStats& worker = stats_.workers[id.value];
+  worker.state = core::WorkerStats::State::Computing;
   if (const auto since = std::exchange(waits_since_[id.value], std::nullopt)) {
     worker.waited += out_.now() - *since;
   }
@@ -146,15 +147,15 @@ void Metrics::released(WorkerId id) {
 void Metrics::cancelled(WorkerId id) {
   gap_.left(id);
   ++stats_.pushes.cancelled;
-  stats_.workers[id.value].state = WorkerStats::State::Waiting;
+  stats_.workers[id.value].state = core::WorkerStats::State::Waiting;
 }
 
 // The run has stood still since its last update, or since the last stall that it has counted.
 void Metrics::begin_stall(WorkerId id) {
   Time since = stats_.last_applied;
   for (const auto& [other, began] : late_since_) since = std::max(since, began);
-  WorkerStats& worker = stats_.workers[id.value];
-  worker.state = WorkerStats::State::Late;
+  core::WorkerStats& worker = stats_.workers[id.value];
+  worker.state = core::WorkerStats::State::Late;
   ++worker.late.stalls;
   worker.late.cost += out_.now() - since;
   ++stats_.pushes.cancelled;
@@ -164,25 +165,25 @@ void Metrics::begin_stall(WorkerId id) {
 void Metrics::end_stall(WorkerId id) {
   const auto stall = late_since_.extract(id);
   if (!stall) return;
-  WorkerStats& worker = stats_.workers[id.value];
-  worker.state = WorkerStats::State::Waiting;
+  core::WorkerStats& worker = stats_.workers[id.value];
+  worker.state = core::WorkerStats::State::Waiting;
   worker.late.away += out_.now() - stall.mapped();
 }
 
 void Metrics::drained(WorkerId id) {
   waits_since_[id.value].reset();
-  stats_.workers[id.value].state = WorkerStats::State::Done;
+  stats_.workers[id.value].state = core::WorkerStats::State::Done;
 }
 
 void Metrics::idle(WorkerId id) {
   waits_since_[id.value].reset();
-  stats_.workers[id.value].state = WorkerStats::State::Idle;
+  stats_.workers[id.value].state = core::WorkerStats::State::Idle;
 }
 
 void Metrics::left(WorkerId id, bool others_stay) {
   end_stall(id);
   waits_since_[id.value].reset();
-  stats_.workers[id.value].state = WorkerStats::State::Out;
+  stats_.workers[id.value].state = core::WorkerStats::State::Out;
   if (others_stay) worker_losses_.forget(id.value);
 }
 
@@ -207,28 +208,29 @@ void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& set
     stats_.workers[applied.worker.value].applied.samples += applied.samples;
   }
   for (const auto& [push, batch] : settlement.skipped) {
-    const bool is_part = BatchSplit::of(stats_.start).is_split();
-    out_.log(Level::Warning, cat("no worker could compute ", batch.count, " of the ",
-                                 is_part ? "samples" : options_.unit(), ", which the run skips"));
+    const bool is_part = core::BatchSplit::of(stats_.start).is_split();
+    out_.log(core::Level::Warning,
+             cat("no worker could compute ", batch.count, " of the ",
+                 is_part ? "samples" : options_.unit(), ", which the run skips"));
     if (stats_.skipped.size() == kMaxListedSkips) continue;
     stats_.skipped.push_back(
         {batch.begin, batch.count, push.worker, push.step, last_problem(push.worker)});
   }
 }
 
-void Metrics::differs(const Difference& reason) {
-  const bool is_new = add_reason(stats_.pushes.differences, reason);
-  if (is_new && options_.stream_unit == StreamUnit::Batches && !is_statistical(reason))
-    out_.log(Level::Warning, reason.text);
+void Metrics::differs(const core::Difference& reason) {
+  const bool is_new = core::add_reason(stats_.pushes.differences, reason);
+  if (is_new && options_.stream_unit == StreamUnit::Batches && !core::is_statistical(reason))
+    out_.log(core::Level::Warning, reason.text);
 }
 
 void Metrics::contributed(WorkerId id, bool is_supplied) {
-  WorkerStats& worker = stats_.workers[id.value];
+  core::WorkerStats& worker = stats_.workers[id.value];
   worker.applied.until = out_.now();
   if (is_supplied || worker.supplied.pushes == 0) worker.supplied = worker.applied;
 }
 
-bool Metrics::evaluated(const EvaluationStats& evaluation) {
+bool Metrics::evaluated(const core::EvaluationStats& evaluation) {
   if (!stats_.evaluations.empty()) stats_.evaluations.back().recall = std::vector<double>();
   stats_.evaluations.push_back(evaluation);
   nlohmann::ordered_json line;
@@ -237,12 +239,12 @@ bool Metrics::evaluated(const EvaluationStats& evaluation) {
   line["samples"] = evaluation.samples;
   line["test_accuracy"] = evaluation.accuracy.value_or(NAN);  // JSON prints NaN as null.
   line["test_loss"] = evaluation.loss.value_or(NAN);
-  out_.emit(Record{Record::File::Metrics, line.dump()});
+  out_.emit(core::Record{core::Record::File::Metrics, line.dump()});
 
   const std::optional<double>& target = options_.evaluation.target_accuracy;
   if (!target || !(evaluation.accuracy >= *target) || stats_.target_reached) return false;
   stats_.target_reached = evaluation.at;
-  out_.log(Level::Info,
+  out_.log(core::Level::Info,
            cat("the target of ", *target, " is reached: ", fixed(*evaluation.accuracy, 4), " at ",
                fixed(to_seconds(evaluation.at), 1), " s"));
   return true;
@@ -264,11 +266,11 @@ void Metrics::record(std::uint64_t repeated) {
     line["train_loss"] = nullptr;
   line["steps"] = nlohmann::ordered_json::array();
   line["wait_share"] = nlohmann::ordered_json::array();
-  for (const WorkerStats& worker : stats_.workers) {
+  for (const core::WorkerStats& worker : stats_.workers) {
     line["steps"].push_back(worker.steps);
     line["wait_share"].push_back(seconds > 0 ? to_seconds(worker.waited) / seconds : 0);
   }
-  out_.emit(Record{Record::File::Metrics, line.dump()});
+  out_.emit(core::Record{core::Record::File::Metrics, line.dump()});
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -12,19 +12,19 @@
 #include "paceline/parameter_server/coordinator/loss_mean.h"
 #include "paceline/parameter_server/coordinator/samples/assignment.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Keeps the run's statistics (RunStats), and writes metrics.jsonl. It observes, and decides
 // nothing.
 class Metrics {
  public:
   // The statistics go on from options.history.before if there are any.
-  Metrics(const CoordinatorOptions& options, Outbox& out);
+  Metrics(const CoordinatorOptions& options, core::Outbox& out);
   void resize(std::uint32_t workers);
 
-  RunStats& stats() { return stats_; }
-  const RunStats& stats() const { return stats_; }
-  RunStats stats_at(Time now) const;  // Includes the waits that are still open.
+  core::RunStats& stats() { return stats_; }
+  const core::RunStats& stats() const { return stats_; }
+  core::RunStats stats_at(Time now) const;  // Includes the waits that are still open.
   Time since_start() const {
     const bool has_begun = stats_.training || stats_.pushes.applied > 0;
     return has_begun ? out_.now() - stats_.started : Time{};
@@ -33,7 +33,7 @@ class Metrics {
   // The run stands here before training, or after an update.
   void set_progress(Version version, const Ledger& ledger);
   // epoch: samples.
-  void begin_at(const Checkpoint* model);  // Null stands for a new model.
+  void begin_at(const core::Checkpoint* model);  // Null stands for a new model.
   void training_began(const Ledger& ledger, std::uint64_t epoch);
 
   // ---- workers
@@ -58,9 +58,9 @@ class Metrics {
   void applied(std::span<const PendingPush> pushes, const Settlement& settlement, Version version);
   // A push of the worker is applied, dropped or cancelled. is_supplied: free samples are left.
   void contributed(WorkerId worker, bool is_supplied);
-  void differs(const Difference& reason);  // It warns a script's user once.
+  void differs(const core::Difference& reason);  // It warns a script's user once.
   // True: this is the first evaluation that reaches the target.
-  bool evaluated(const EvaluationStats& evaluation);
+  bool evaluated(const core::EvaluationStats& evaluation);
 
   // Writes a line of metrics.jsonl. repeated: pushes that reached a server twice.
   void record(std::uint64_t repeated);
@@ -71,8 +71,8 @@ class Metrics {
   void note_problem(WorkerId worker, const protocol::Progress& progress);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
-  RunStats stats_;
+  core::Outbox& out_;
+  core::RunStats stats_;
   LossMean worker_losses_;
   // Groups may differ in their numbers of samples and of workers, so each partition counts by size.
   LossMean partition_losses_;
@@ -85,4 +85,4 @@ class Metrics {
   std::uint64_t epochs_ = 0;  // that are over
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using MetricsTest = CoordinatorTest;
 
@@ -26,10 +26,10 @@ TEST_F(MetricsTest, TheGreatestGapOfTheClocks) {
 
 TEST_F(MetricsTest, DecisionsAreRecordedOnlyIfAskedFor) {
   make("asp", 1);
-  EXPECT_THAT(all_of<Record>(start()), SizeIs(1));
+  EXPECT_THAT(all_of<core::Record>(start()), SizeIs(1));
   options_.recording.decisions = false;
   make("asp", 1);
-  EXPECT_THAT(all_of<Record>(start()), IsEmpty());
+  EXPECT_THAT(all_of<core::Record>(start()), IsEmpty());
 }
 
 TEST_F(MetricsTest, OpenWaitsCountWhenAsked) {
@@ -50,7 +50,8 @@ TEST_F(MetricsTest, TheEndOfAnEpochIsLoggedWithItsCounts) {
   start();
   std::vector<std::string> lines;
   for (Step step = 0; step < 50; ++step) {
-    for (const Log& line : all_of<Log>(held({{0}, 1, step}))) lines.push_back(line.text);
+    for (const core::Log& line : all_of<core::Log>(held({{0}, 1, step})))
+      lines.push_back(line.text);
   }
   EXPECT_THAT(lines, Contains(HasSubstr("epoch 1 is over: 100 samples trained once, 0 again")));
 }
@@ -61,10 +62,10 @@ TEST_F(MetricsTest, AWorkerThatIsGoneIsOutOfTheMetrics) {
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .loss = 1});
   say(worker_node({1}), protocol::Progress{.incarnation = 2, .loss = 5});
   EXPECT_DOUBLE_EQ(stats().train_loss, 3);
-  step(PeerDown{worker_node({1}), "reset"});
-  EXPECT_EQ(stats().workers[1].state, WorkerStats::State::Out);
+  step(core::PeerDown{worker_node({1}), "reset"});
+  EXPECT_EQ(stats().workers[1].state, core::WorkerStats::State::Out);
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .step = 1, .loss = 1});
   EXPECT_DOUBLE_EQ(stats().train_loss, 1);
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

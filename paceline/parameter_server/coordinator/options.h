@@ -13,7 +13,7 @@
 #include "paceline/optim/schedule.h"
 #include "paceline/sync/policy.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 class CodeLibrary;  // push/codes.h
 
@@ -40,7 +40,7 @@ inline bool is_repetition_code(std::string spec) {
 struct CoordinatorOptions {
   std::uint32_t workers = 1;  // Workers on this host, if `machines` is empty.
   std::uint32_t servers = 1;
-  std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
+  std::vector<core::Machine> machines = {};  // The run's hosts when the coordinator starts.
   std::uint64_t seed = 1;
   // The run's budget. With 0 the run trains epoch after epoch until it is stopped.
   std::uint64_t samples = 0;
@@ -54,12 +54,12 @@ struct CoordinatorOptions {
   double clip_spikes = 0;  // Limit of a gradient's norm over the usual norm. 0: no limit.
   optim::Schedule schedule;
   EvaluationOptions evaluation;
-  Timeouts timeouts;
-  QuorumOptions quorum;
+  core::Timeouts timeouts;
+  core::QuorumOptions quorum;
   // Hosts that define a script's partitioned set, if more than the quorum. Other runs do not wait
   // for them.
   std::uint32_t data_machines = 1;
-  RecordingOptions recording;
+  core::RecordingOptions recording;
   // Ready workers with which training begins. The others join later. 0 means all.
   std::uint32_t start_workers = 0;
   // A gradient code with its options, or empty. The code is drawn from `seed`, for the workers that
@@ -67,11 +67,11 @@ struct CoordinatorOptions {
   std::string code;
   std::uint32_t data_partitions =
       1;  // Of C++ workers. A script names its partitions when it joins.
-  CheckpointOptions checkpoints;
-  RunHistory history;
+  core::CheckpointOptions checkpoints;
+  core::RunHistory history;
   // Weights of another run, with which this run begins. If null, a worker makes the first weights.
   // An error says why this host lacks them. It matters only if the run has no model of its own yet.
-  Result<std::shared_ptr<const Checkpoint>> initial_model = nullptr;
+  Result<std::shared_ptr<const core::Checkpoint>> initial_model = nullptr;
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
   std::optional<Compression> compression = {};  // For all links. If unset, the run chooses.
@@ -79,7 +79,7 @@ struct CoordinatorOptions {
   bool takes_over = true;  // The run goes on without a late worker, if the policy allows that.
 
   // Returns the model that the coordinator gives to empty servers, or null.
-  const Checkpoint* model_for_servers() const {
+  const core::Checkpoint* model_for_servers() const {
     return history.resume ? history.resume.get() : initial_model.value_or(nullptr).get();
   }
   std::string_view unit() const {
@@ -87,4 +87,4 @@ struct CoordinatorOptions {
   }
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -9,7 +9,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 PartitionedGroup::PartitionedGroup(Run run, protocol::Coding coding) : run_(std::move(run)) {
   const CodeLibrary& codes = *run_.options.codes;
@@ -112,4 +112,4 @@ std::unique_ptr<CodeGroup> PartitionedGroup::with(std::span<const WorkerId> work
   return std::make_unique<PartitionedGroup>(run_, std::move(coding));
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/parameter_server/coordinator/membership/partition_holders.h"
 #include "paceline/parameter_server/coordinator/options.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The repetition code of a run on partitioned data. The workers' partitions and speeds decide its
 // groups (ADR 32).
@@ -46,4 +46,4 @@ class PartitionedGroup final : public CodeGroup {
   Run run_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <iterator>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 void PushTracker::expect(PendingPush push) {
   pending_.resize(std::max(pending_.size(), push.id.worker.value + std::size_t{1}));
@@ -62,4 +62,4 @@ std::vector<PushId> Orphans::name_all(const std::set<PushId>& decided) {
   return orphans;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -14,7 +14,7 @@
 // Applying such a push would change only some shards. So the tracker collects the servers' reports,
 // and a push is complete only when all servers hold it. The policy never hears of an incomplete
 // push (invariant 2).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A push that the policy has released and has not decided.
 struct PendingPush {
@@ -103,4 +103,4 @@ class PushTracker {
   Reports postponed_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

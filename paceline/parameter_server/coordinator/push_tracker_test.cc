@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace push_tracker_test {
 
 using ::testing::ElementsAre;
@@ -39,4 +39,4 @@ TEST(Orphans, AreNamedOnceUnlessTheyAreDecidedOrAdopted) {
 }
 
 }  // namespace push_tracker_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

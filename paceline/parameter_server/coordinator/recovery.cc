@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::size_t kMaxOpenDecisions = 1U << 17U;  // A server lags one or two for each worker.
@@ -35,13 +35,13 @@ Recovery::Recovery(Parts parts)
       log_(parts.log),
       metrics_(parts.metrics),
       state_{.ledger = Ledger(options_.samples),
-             .pushes = PushTracker(first_incarnation(options_.history.term))},
+             .pushes = PushTracker(core::first_incarnation(options_.history.term))},
       servers_(options_.servers) {
   if (options_.history.term == 0) return;
-  const std::optional<RunStats>& before = options_.history.before;
+  const std::optional<core::RunStats>& before = options_.history.before;
   for (const WorkerId worker : roster_.machines().present_workers()) {
     const bool is_known = before && worker.value < before->workers.size();
-    if (is_known && before->workers[worker.value].state == WorkerStats::State::Out) continue;
+    if (is_known && before->workers[worker.value].state == core::WorkerStats::State::Out) continue;
     awaited_.insert(worker);
   }
 }
@@ -206,7 +206,7 @@ bool Recovery::complete_decisions() {
   log_.take_over(last, done, std::move(missing));
   for (std::uint32_t s = 0; s < options_.servers; ++s) log_.send_missing(s);
   read_servers();
-  out_.log(Level::Info,
+  out_.log(core::Level::Info,
            cat("took the run over after ", state_.ledger.applied_units(), " ", options_.unit()));
   publish_first(state_.pushes.orphans().name_all(decided));
   return true;
@@ -238,12 +238,12 @@ void Recovery::plan_superstep() {
 }
 
 void Recovery::count_lost_samples(bool are_servers_new) {
-  const RunHistory& history = options_.history;
-  const SampleCounts before = history.before ? history.before->samples : SampleCounts{};
+  const core::RunHistory& history = options_.history;
+  const core::SampleCounts before = history.before ? history.before->samples : core::SampleCounts{};
   const auto lost = [](std::uint64_t then, std::uint64_t now) {
     return then - std::min(then, now);
   };
-  TrainedAgain& again = metrics_.stats().samples.again;
+  core::TrainedAgain& again = metrics_.stats().samples.again;
   const std::uint64_t reached = history.reached > 0 ? history.reached : before.applied;
   const std::uint64_t applied = state_.ledger.applied_units();
   const std::uint64_t dropped = lost(reached, applied);
@@ -252,13 +252,13 @@ void Recovery::count_lost_samples(bool are_servers_new) {
   // Servers also become new before the first step, when they move to the first machines.
   if (!are_servers_new || reached == 0) return;
   const std::string unit = cat(" ", options_.unit());
-  out_.log(Level::Warning, dropped == 0
-                               ? cat("the run goes on after ", applied, unit, ", with new servers")
-                               : going_back(cat(applied, unit), cat("at least ", dropped, unit),
-                                            "a server is lost, and no newer model is left"));
+  out_.log(core::Level::Warning,
+           dropped == 0 ? cat("the run goes on after ", applied, unit, ", with new servers")
+                        : core::going_back(cat(applied, unit), cat("at least ", dropped, unit),
+                                           "a server is lost, and no newer model is left"));
 }
 
-void Recovery::report_lost_optimizer_state(const Checkpoint& model) {
+void Recovery::report_lost_optimizer_state(const core::Checkpoint& model) {
   const auto has_state = [](const auto& config) {
     return config.name != "sgd" || config.momentum > 0;
   };
@@ -272,14 +272,14 @@ void Recovery::report_lost_optimizer_state(const Checkpoint& model) {
                       "its checkpoint after ",
                       model.in_units(kept), " ", options_.unit(), ", and keeps the weights after ",
                       model.in_units(model.samples));
-  out_.log(Level::Warning, text);
+  out_.log(core::Level::Warning, text);
   metrics_.stats().model.optimizer_problem = text;
-  add_reason(metrics_.stats().pushes.differences, {"optimizer_state", text});
+  core::add_reason(metrics_.stats().pushes.differences, {"optimizer_state", text});
 }
 
 std::optional<RunState> Recovery::finish() {
   const protocol::Register& furthest = furthest_server();
-  const Checkpoint* const checkpoint = options_.history.resume.get();
+  const core::Checkpoint* const checkpoint = options_.history.resume.get();
   const bool are_servers_new = furthest.decided == 0 && (checkpoint || furthest.version == 0);
   if (are_servers_new && has_read_servers_) return std::nullopt;  // They have lost what they said.
   if (!are_servers_new) {
@@ -290,7 +290,7 @@ std::optional<RunState> Recovery::finish() {
       const std::string& policy = checkpoint->policy;
       restore(checkpoint->version, checkpoint->progress(),
               policy.empty() || policy == strategy_.policy().spec());
-      out_.log(Level::Info,
+      out_.log(core::Level::Info,
                cat("it goes on after ", state_.ledger.applied_units(), " ", options_.unit()));
     } else {
       restore(0, {}, false);
@@ -304,4 +304,4 @@ std::optional<RunState> Recovery::finish() {
   return std::move(state_);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -14,7 +14,7 @@
 // would lose all updates since then. But the servers may stand at different decisions, because the
 // last ones have reached only some of them. So each server keeps its last decisions, and the new
 // coordinator brings all servers up to the furthest one.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Finds out where the run stands, before anything is trained. The best source is the servers, if an
 // earlier coordinator has led them. The next is the checkpoint options.history.resume. Without both
@@ -30,7 +30,7 @@ class Recovery {
  public:
   struct Parts {
     const CoordinatorOptions& options;
-    Outbox& out;
+    core::Outbox& out;
     Roster& roster;
     const Strategy& strategy;
     DecisionLog& log;
@@ -76,10 +76,10 @@ class Recovery {
   void publish_first(std::vector<PushId> drop);
   void plan_superstep();
   void count_lost_samples(bool are_servers_new);
-  void report_lost_optimizer_state(const Checkpoint& model);
+  void report_lost_optimizer_state(const core::Checkpoint& model);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
   const Strategy& strategy_;
   DecisionLog& log_;
@@ -94,4 +94,4 @@ class Recovery {
   std::set<WorkerId> tried_;  // A worker is adopted once at most.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

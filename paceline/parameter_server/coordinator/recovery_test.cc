@@ -1,12 +1,12 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using RecoveryTest = CoordinatorTest;
 
 // With another number of workers, from a checkpoint in which a batch in the middle was under way.
 TEST_F(RecoveryTest, ARunGoesOnFromACheckpoint) {
-  auto checkpoint = std::make_shared<Checkpoint>();
+  auto checkpoint = std::make_shared<core::Checkpoint>();
   checkpoint->shards = {
       {10, payload_of({0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19})}};
   checkpoint->tensors = {{"w", {10}}};
@@ -19,11 +19,11 @@ TEST_F(RecoveryTest, ARunGoesOnFromACheckpoint) {
   options_.history.resume = checkpoint;
   make("bsp", 1, 12);
   servers_in();
-  const Outputs outputs = join(0);
+  const core::Outputs outputs = join(0);
   EXPECT_FALSE(sent<protocol::Welcome>(outputs).at(0).initialise);
   std::vector<float> second;
-  for (const Output& output : outputs) {
-    const auto* send = std::get_if<Send>(&output);
+  for (const core::Output& output : outputs) {
+    const auto* send = std::get_if<core::Send>(&output);
     if (send == nullptr || !std::holds_alternative<protocol::Initialise>(send->message)) continue;
     EXPECT_EQ(std::get<protocol::Initialise>(send->message).version, 7U);
     second.assign(floats(send->payload).begin(), floats(send->payload).end());
@@ -42,15 +42,16 @@ TEST_F(RecoveryTest, ANewCoordinatorDoesNotTrainOnServersThatLostWhatTheyHadSaid
   make("bsp", 1);
   const protocol::Grant grant{{worker_node({0}), 5, 0}};
   for (std::uint32_t s = 0; s < 2; ++s) {
-    step(PeerUp{server_node(s)});
+    step(core::PeerUp{server_node(s)});
     say(server_node(s), protocol::Register{10 + s, "s", 1, 0, {}, {grant}, 0, 1});
   }
   protocol::Join join = joining(7, 2);
   join.in_flight = {5, 0, {0, {{0, 2}}}};
   EXPECT_EQ(sent<protocol::Welcome>(say(worker_node({0}), join)).at(0).incarnation, 5U)
       << "adopted";
-  const Outputs outputs = say(server_node(0), protocol::Register{.process_id = 20, .term = 1});
-  EXPECT_EQ(stop_of(outputs).value().successor, Successor::Generation);
+  const core::Outputs outputs =
+      say(server_node(0), protocol::Register{.process_id = 20, .term = 1});
+  EXPECT_EQ(stop_of(outputs).value().successor, core::Successor::Generation);
   EXPECT_THAT(sent<protocol::Finish>(outputs), IsEmpty()) << "the run goes on";
 }
 
@@ -71,7 +72,8 @@ TEST_F(RecoveryTest, NeverMixesShardsOfDifferentHistories) {
   EXPECT_TRUE(stop_of(after([](auto& other) { other.version = 5; })));
   EXPECT_TRUE(stop_of(after([](auto& other) { other.decided = 7; }))) << "it had acknowledged 8";
   EXPECT_TRUE(stop_of(after([](auto& other) { other.decided = other.version = 0; })));
-  EXPECT_THAT(all_of<Disconnect>(after([](auto& other) { other.generation = 1; })), SizeIs(1));
+  EXPECT_THAT(all_of<core::Disconnect>(after([](auto& other) { other.generation = 1; })),
+              SizeIs(1));
   EXPECT_THAT(sent<protocol::Welcome>(join(0)), IsEmpty()) << "that server does not count";
 }
 
@@ -79,8 +81,8 @@ TEST_F(RecoveryTest, NoticesAServerThatIsBehindWhatItHasAcknowledged) {
   make("bsp");
   start();
   say(server_node(0), protocol::Decided{2});
-  const Outputs outputs = step_in(server_node(0), protocol::Register{10, "s", 1});
-  EXPECT_EQ(stop_of(outputs).value().successor, Successor::Generation);
+  const core::Outputs outputs = step_in(server_node(0), protocol::Register{10, "s", 1});
+  EXPECT_EQ(stop_of(outputs).value().successor, core::Successor::Generation);
 }
 
 // Both servers have granted step 3 to incarnation 5 of worker 0, and to incarnation 6 of worker 1.
@@ -109,4 +111,4 @@ TEST_F(RecoveryTest, AdoptsOnlyStepsThatWereGrantedAndWhoseSamplesAreFree) {
   EXPECT_FALSE(adopts(6, 3, 10)) << "these samples are applied";
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 Restore::Restore(Parts parts)
     : parts_(parts),
@@ -39,9 +39,9 @@ void Restore::forget(WorkerId worker) {
 }
 
 void Restore::reject(WorkerId worker, const std::string& why) {
-  parts_.out.log(Level::Warning,
+  parts_.out.log(core::Level::Warning,
                  cat("the run goes on without the weights of worker ", worker, ": ", why),
-                 about(worker));
+                 core::about(worker));
   rejected_.insert(worker);
   forget(worker);
 }
@@ -76,7 +76,7 @@ bool Restore::advance() {
 
 // `weights` is the progress of the newest weights that need no checkpoint.
 bool Restore::awaits_checkpoint(std::uint64_t weights) {
-  const SavedProgress known{weights, progress().optimizer};
+  const core::SavedProgress known{weights, progress().optimizer};
   const bool awaits = parts_.machines.has_newer_checkpoint(known);
   parts_.stats.awaits_beyond = awaits ? std::optional(known) : std::nullopt;
   return awaits;
@@ -84,7 +84,7 @@ bool Restore::awaits_checkpoint(std::uint64_t weights) {
 
 void Restore::give_up_if_late() {
   const Time now = parts_.out.now();
-  if (now - std::exchange(advanced_, now) > kFrozen) waits_since_ = now;
+  if (now - std::exchange(advanced_, now) > core::kFrozen) waits_since_ = now;
   const Duration timeout = parts_.options.timeouts.silence;
   // A script that has not joined by now is still starting, and has no weights.
   if (now - waits_since_ > timeout) awaited_.clear();
@@ -122,27 +122,27 @@ void Restore::finish_fetch() {
   const Fetch fetch = *std::exchange(fetch_, std::nullopt);
   const protocol::Join& offer = offers_.at(fetch.worker);
   const auto& [version, reached] = *offer.cached;
-  Checkpoint model{.shards = {{offer.parameter_count, fetch.weights->finish()}},
-                   .tensors = offer.tensors,
-                   .inputs = {offer.inputs.begin(), offer.inputs.end()},
-                   .start = offer.start,
-                   .seed = parts_.options.seed,
-                   .dataset_size = offer.dataset_size,
-                   .version = version,
-                   .samples = reached.samples,
-                   .samples_skipped = reached.samples_skipped,
-                   .settled = reached.settled,
-                   .policy_state = reached.policy,
-                   .facts = facts_of(offer.profile, offer.untrained),
-                   .optimizer_lag = reached.samples};
-  if (const Status finite = check_finite(model); !finite)
+  core::Checkpoint model{.shards = {{offer.parameter_count, fetch.weights->finish()}},
+                         .tensors = offer.tensors,
+                         .inputs = {offer.inputs.begin(), offer.inputs.end()},
+                         .start = offer.start,
+                         .seed = parts_.options.seed,
+                         .dataset_size = offer.dataset_size,
+                         .version = version,
+                         .samples = reached.samples,
+                         .samples_skipped = reached.samples_skipped,
+                         .settled = reached.settled,
+                         .policy_state = reached.policy,
+                         .facts = core::facts_of(offer.profile, offer.untrained),
+                         .optimizer_lag = reached.samples};
+  if (const Status finite = core::check_finite(model); !finite)
     return reject(fetch.worker, to_string(finite.error()));
   if (model_) {
-    take_optimizers(model, *model_, parts_.options.make_draft);
+    core::take_optimizers(model, *model_, parts_.options.make_draft);
     model.facts = model_->facts;
   }
-  model_ = std::make_shared<const Checkpoint>(std::move(model));
-  parts_.out.log(Level::Info, cat("worker ", fetch.worker, " has the newest weights"));
+  model_ = std::make_shared<const core::Checkpoint>(std::move(model));
+  parts_.out.log(core::Level::Info, cat("worker ", fetch.worker, " has the newest weights"));
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

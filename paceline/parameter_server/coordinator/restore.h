@@ -13,7 +13,7 @@
 
 // After a lost server, the newest weights are usually in the memory of some worker, and the newest
 // optimizer state is in a checkpoint on some disk. Neither need be on the leader's host (ADR 11).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Restore finds the model with which new servers begin. Each trusted worker offers its cached
 // weights when it joins, and Restore fetches the newest ones over that worker's link. If another
@@ -27,10 +27,10 @@ class Restore {
  public:
   struct Parts {
     const CoordinatorOptions& options;
-    Outbox& out;
-    const Machines& machines;
+    core::Outbox& out;
+    const core::Machines& machines;
     const FailureDetector& detector;
-    CheckpointStats& stats;
+    core::CheckpointStats& stats;
   };
   explicit Restore(Parts parts);
 
@@ -41,7 +41,9 @@ class Restore {
 
   // Call it after each of those, and on each tick. Returns true once model() is the result.
   bool advance();
-  const std::shared_ptr<const Checkpoint>& model() const { return model_; }  // Null: none is left.
+  const std::shared_ptr<const core::Checkpoint>& model() const {
+    return model_;
+  }  // Null: none is left.
 
  private:
   struct Fetch {
@@ -51,7 +53,9 @@ class Restore {
     std::uint64_t ping = 0;   // The last Ping before the open request.
   };
 
-  SavedProgress progress() const { return model_ ? model_->saved_progress() : SavedProgress{}; }
+  core::SavedProgress progress() const {
+    return model_ ? model_->saved_progress() : core::SavedProgress{};
+  }
   std::uint64_t offered(WorkerId worker) const {
     return offers_.at(worker).cached->progress.samples;
   }
@@ -63,7 +67,7 @@ class Restore {
   void reject(WorkerId worker, const std::string& why);
 
   Parts parts_;
-  std::shared_ptr<const Checkpoint> model_;
+  std::shared_ptr<const core::Checkpoint> model_;
   std::set<WorkerId> awaited_;
   std::set<WorkerId> rejected_;
   std::map<WorkerId, protocol::Join> offers_;  // Each has Join::cached.
@@ -72,4 +76,4 @@ class Restore {
   Time advanced_;  // Time of the last advance().
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

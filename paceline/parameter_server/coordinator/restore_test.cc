@@ -3,7 +3,7 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
 // The simulator tries the faults of honest hosts. These workers offer what the run must not take.
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 class RestoreTest : public CoordinatorTest {
  protected:
@@ -34,7 +34,7 @@ TEST_F(RestoreTest, TakesTheNewestTrustedWeightsPieceByPiece) {
   for (int copies = 0; copies < 2; ++copies) send(1, 0, {0, 1, 2, 3});
   send(1, 16, {4, 5, 6, 7, 8, 9});
   ASSERT_TRUE(coordinator_->first_model());
-  EXPECT_THAT(parameters_of(*coordinator_->first_model()),
+  EXPECT_THAT(core::parameters_of(*coordinator_->first_model()),
               ElementsAre(0, 1, 2, 3, 4, 5, 6, 7, 8, 9));
 }
 
@@ -47,8 +47,8 @@ TEST_F(RestoreTest, TurnsToTheNextWorkerAfterGarbage) {
 
 TEST_F(RestoreTest, TurnsToTheNextWorkerAfterSilence) {
   for (asked_.clear(); asked_.empty() && now_ < seconds(60); now_ += seconds(1))
-    asked_ = sent<protocol::FetchWeights>(step(TimerFired{TimerId::Tick}));
+    asked_ = sent<protocol::FetchWeights>(step(core::TimerFired{core::TimerId::Tick}));
   EXPECT_THAT(asked_, ElementsAre(protocol::FetchWeights{1, 0}));
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

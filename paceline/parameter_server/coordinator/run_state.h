@@ -6,7 +6,7 @@
 #include "paceline/parameter_server/coordinator/push_tracker.h"
 #include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The step and the samples of one incarnation of a worker.
 struct WorkerLease {
@@ -43,4 +43,4 @@ struct RunState {
   }
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // A script answers between two steps. The wait is short, because a scheduler that stops the run
@@ -14,8 +14,8 @@ constexpr Duration kMaxStepWait = std::chrono::seconds(10);
 
 }  // namespace
 
-ScriptStates::ScriptStates(const CoordinatorOptions& options, Outbox& out, Roster& roster,
-                           const RunStats& stats)
+ScriptStates::ScriptStates(const CoordinatorOptions& options, core::Outbox& out, Roster& roster,
+                           const core::RunStats& stats)
     : out_(out), roster_(roster), stats_(stats), pool_(options.make_draft) {}
 
 // ---- from the main worker ----
@@ -32,13 +32,13 @@ bool ScriptStates::fetch() {
 void ScriptStates::take(WorkerId worker, const protocol::ScriptState& state) {
   if (worker != roster_.machines().main() || !roster_.is_in(worker)) return;
   incoming_.reset();
-  if (state.bytes > max_state_bytes(roster_.parameter_count())) {
-    out_.log(Level::Warning, cat("the main script's state has ", state.bytes,
-                                 " bytes, which is too large for the run's checkpoints"));
-    decline_transfer(worker_node(worker), state.number, out_);
+  if (state.bytes > core::max_state_bytes(roster_.parameter_count())) {
+    out_.log(core::Level::Warning, cat("the main script's state has ", state.bytes,
+                                       " bytes, which is too large for the run's checkpoints"));
+    core::decline_transfer(worker_node(worker), state.number, out_);
   } else if (state.bytes > 0) {
     incoming_.emplace(
-        Incoming{worker, Receiver(worker_node(worker), state.number, state.bytes, pool_)});
+        Incoming{worker, core::Receiver(worker_node(worker), state.number, state.bytes, pool_)});
   }
   if (!incoming_) fetch_.reset();
 }
@@ -61,7 +61,7 @@ void ScriptStates::tick() {
   if (out_.now() - fetch_->heard <= kScriptStateTimeout + std::min(2 * step, kMaxStepWait)) return;
   fetch_.reset();
   // While the run goes on, the late answer serves the next checkpoint.
-  out_.log(stats_.phase == Phase::Finishing ? Level::Warning : Level::Info,
+  out_.log(stats_.phase == core::Phase::Finishing ? core::Level::Warning : core::Level::Info,
            cat("the main script is busy outside its training loop, so the checkpoint has ",
                roster_.script_state() ? "an earlier" : "no",
                " state of its averaged weights, its loss scale and its framework"));
@@ -74,7 +74,7 @@ void ScriptStates::take(WorkerId worker, const protocol::FetchScriptState& reque
   const Payload& state = roster_.script_state();
   out_.send(worker_node(worker), protocol::ScriptState{request.number, size_of(state)});
   outgoing_.insert_or_assign(
-      worker, Sender(worker_node(worker), request.number, {state}, kWindowBytes, out_));
+      worker, core::Sender(worker_node(worker), request.number, {state}, core::kWindowBytes, out_));
 }
 
 void ScriptStates::take(WorkerId worker, const protocol::ChunksTaken& taken) {
@@ -84,4 +84,4 @@ void ScriptStates::take(WorkerId worker, const protocol::ChunksTaken& taken) {
   if (found->second.is_done()) outgoing_.erase(found);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -9,7 +9,7 @@
 // The servers have the weights and the optimizer, but a script has more state: averaged weights, a
 // loss scale, and the progress of its framework. A resume would lose that. So each checkpoint has
 // the main script's state, and each new script loads it.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Moves the main script's state into the roster, and from there to new workers. The main worker
 // also sends its state unasked, before work that may take long.
@@ -17,8 +17,8 @@ namespace paceline::core::ps {
 // Invariants: (1) only a whole state replaces the last one; (2) the wait for it has a deadline.
 class ScriptStates {
  public:
-  ScriptStates(const CoordinatorOptions& options, Outbox& out, Roster& roster,
-               const RunStats& stats);
+  ScriptStates(const CoordinatorOptions& options, core::Outbox& out, Roster& roster,
+               const core::RunStats& stats);
 
   // Asks the main worker for its state. Returns false if there is no such script.
   bool fetch();
@@ -48,16 +48,16 @@ class ScriptStates {
   };
   struct Incoming {
     WorkerId worker;
-    Receiver receiver;
+    core::Receiver receiver;
   };
 
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
-  const RunStats& stats_;
+  const core::RunStats& stats_;
   DraftPool pool_;
   std::optional<Fetch> fetch_;
   std::optional<Incoming> incoming_;
-  std::map<WorkerId, Sender> outgoing_;
+  std::map<WorkerId, core::Sender> outgoing_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,9 +5,9 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-Shutdown::Shutdown(Parts parts, Stop reason, std::optional<Stop> requested)
+Shutdown::Shutdown(Parts parts, core::Stop reason, std::optional<core::Stop> requested)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
@@ -20,20 +20,21 @@ Shutdown::Shutdown(Parts parts, Stop reason, std::optional<Stop> requested)
       since_(out_.now()),
       reminder_(since_) {}
 
-void Shutdown::save(Checkpoint model) {
-  stats_.model.sha256 = sha256_of(model);
+void Shutdown::save(core::Checkpoint model) {
+  stats_.model.sha256 = core::sha256_of(model);
   stats_.model.saved = model.version;
   has_model_ = true;
   since_ = out_.now();
   const bool is_complete = reason_.exit_code == ExitCode::Ok;
-  checkpointer_.write(is_complete ? Save::When::Complete : Save::When::Stopped, std::move(model));
+  checkpointer_.write(is_complete ? core::Save::When::Complete : core::Save::When::Stopped,
+                      std::move(model));
   if (is_complete && !requested_) ask_for_evaluation();
 }
 
 // A complete run still saves its model, and then ends with the code of the stop.
-void Shutdown::request(const Stop& stop) {
+void Shutdown::request(const core::Stop& stop) {
   const bool is_saving = !has_model_ || checkpointer_.is_writing();
-  is_abandoned_ = is_abandoned_ || (is_saving && is_forced_stop(reason_, stop));
+  is_abandoned_ = is_abandoned_ || (is_saving && core::is_forced_stop(reason_, stop));
   if (!has_model_ || !requested_ || requested_->exit_code == ExitCode::Ok) requested_ = stop;
 }
 
@@ -46,7 +47,7 @@ void Shutdown::evaluator_left() {
 }
 
 bool Shutdown::is_evaluated() const {
-  return std::ranges::any_of(stats_.evaluations, [&](const EvaluationStats& evaluation) {
+  return std::ranges::any_of(stats_.evaluations, [&](const core::EvaluationStats& evaluation) {
     return evaluation.version == stats_.model.saved;
   });
 }
@@ -65,29 +66,31 @@ bool Shutdown::awaits_evaluator() {
   const Duration waited = out_.now() - since_;
   if (!roster_.evaluator().in) return waited <= options_.timeouts.evaluator;
   if (reminder_.is_due(out_.now())) {
-    out_.log(Level::Info, cat("waiting for the last evaluation, for ", seconds_text(waited)));
+    out_.log(core::Level::Info, cat("waiting for the last evaluation, for ", seconds_text(waited)));
   }
   return true;
 }
 
-std::optional<Stop> Shutdown::outcome() {
-  if (is_abandoned_) return forced_stop();
+std::optional<core::Stop> Shutdown::outcome() {
+  if (is_abandoned_) return core::forced_stop();
   if (checkpointer_.is_deferred()) since_ = out_.now();  // The servers are not asked yet.
   const bool is_complete = reason_.exit_code == ExitCode::Ok;
   if (const auto server = checkpointer_.missing_server()) {
     const Duration limit = options_.timeouts.save + roster_.transfer_time();
     if (out_.now() - since_ <= limit) return std::nullopt;
-    return Stop{is_complete ? ExitCode::Failed : reason_.exit_code,
-                cat(reason_.why, "; the model is not saved: ", to_string(server_node(*server)),
-                    " did not send its part within ", seconds_text(limit))};
+    return core::Stop{
+        is_complete ? ExitCode::Failed : reason_.exit_code,
+        cat(reason_.why, "; the model is not saved: ", to_string(server_node(*server)),
+            " did not send its part within ", seconds_text(limit))};
   }
   if (!has_model_ || checkpointer_.is_writing()) return std::nullopt;
   if (!is_complete) return reason_;
   if (requested_) return requested_;
   if (!options_.evaluation.enabled || is_evaluated()) return reason_;
   if (awaits_evaluator()) return std::nullopt;
-  out_.log(Level::Warning, "the saved model was not evaluated: the evaluator or a server is gone");
+  out_.log(core::Level::Warning,
+           "the saved model was not evaluated: the evaluator or a server is gone");
   return reason_;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,7 +5,7 @@
 #include "paceline/core/failures.h"
 #include "paceline/parameter_server/coordinator/training.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The last stage of a coordinator. However the run ends, it first collects and saves the model.
 // Only a complete run then waits for the evaluation of that model.
@@ -15,28 +15,28 @@ class Shutdown {
  public:
   struct Parts {
     const CoordinatorOptions& options;
-    Outbox& out;
+    core::Outbox& out;
     Roster& roster;
     Training& training;
     Evaluations& evaluations;
     Checkpointer& checkpointer;
-    RunStats& stats;
+    core::RunStats& stats;
   };
   // reason: why training has ended. requested: a stop that the user or the agent has asked for.
-  Shutdown(Parts parts, Stop reason, std::optional<Stop> requested);
+  Shutdown(Parts parts, core::Stop reason, std::optional<core::Stop> requested);
 
   // Asks the servers for the model. Call it again if a shard was lost on the way.
   void collect() { training_.request_checkpoint(); }
-  void save(Checkpoint model);
+  void save(core::Checkpoint model);
   bool has_model() const { return has_model_; }  // From then on the run needs no server.
 
-  void request(const Stop& stop);
+  void request(const core::Stop& stop);
   void evaluator_joined();
   void evaluator_left();
   void postpone(Duration time) { since_ += time; }  // The coordinator was frozen for `time`.
 
   // Call it after each input. Null: the run has not ended yet.
-  std::optional<Stop> outcome();
+  std::optional<core::Stop> outcome();
 
  private:
   void ask_for_evaluation();
@@ -44,18 +44,18 @@ class Shutdown {
   bool awaits_evaluator();
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
   Training& training_;
   Evaluations& evaluations_;
   Checkpointer& checkpointer_;
-  RunStats& stats_;
-  Stop reason_;
-  std::optional<Stop> requested_;
+  core::RunStats& stats_;
+  core::Stop reason_;
+  std::optional<core::Stop> requested_;
   bool has_model_ = false;
   bool is_abandoned_ = false;  // by a second Ctrl+C
   Time since_;                 // of the current wait
-  Reminder reminder_;
+  core::Reminder reminder_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,15 +2,15 @@
 
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using ShutdownTest = CoordinatorTest;
 
 TEST_F(ShutdownTest, EndsWithTheParametersOfTheLastVersionOnAllShards) {
   make("asp", 1, 2);
   start();
-  const Outputs last = held({{0}, 1, 0});
-  EXPECT_EQ(stats().phase, Phase::Finishing);
+  const core::Outputs last = held({{0}, 1, 0});
+  EXPECT_EQ(stats().phase, core::Phase::Finishing);
   EXPECT_THAT(sent<protocol::Decide>(last), SizeIs(4)) << "the update, and who gets the end";
   give(0, 1);
   EXPECT_FALSE(stop_of(give(1, 0)).has_value()) << "an old version";
@@ -22,10 +22,10 @@ TEST_F(ShutdownTest, EndsWithTheParametersOfTheLastVersionOnAllShards) {
       << "its part is lost, and all send theirs again";
   give(0, 1, 2);
   EXPECT_FALSE(stop_of(give(1, 1)).has_value()) << "that was the first try";
-  const Outputs end = give(1, 1, 2);
+  const core::Outputs end = give(1, 1, 2);
   ASSERT_TRUE(stop_of(end).has_value());
   EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Ok);
-  EXPECT_THAT(all_of<Save>(end).at(0).checkpoint.shards, SizeIs(2));
+  EXPECT_THAT(all_of<core::Save>(end).at(0).checkpoint.shards, SizeIs(2));
   EXPECT_THAT(sent<protocol::Finish>(end), SizeIs(3));
   EXPECT_THAT(stats().model.sha256, SizeIs(64));
 }
@@ -35,10 +35,10 @@ TEST_F(ShutdownTest, AModelThatIsNotFiniteFailsTheRunAndIsNotSaved) {
   start();
   held({{0}, 1, 0});
   give(0, 1);
-  const Outputs end =
+  const core::Outputs end =
       step(from(server_node(1), protocol::ShardState{1, 1}, payload_of({1, 2, 3, 4, NAN})));
   EXPECT_EQ(stop_of(end).value().exit_code, ExitCode::Failed);
-  EXPECT_THAT(all_of<Save>(end), IsEmpty());
+  EXPECT_THAT(all_of<core::Save>(end), IsEmpty());
 }
 
 TEST_F(ShutdownTest, ASlowSaveHasItsTime) {
@@ -46,29 +46,29 @@ TEST_F(ShutdownTest, ASlowSaveHasItsTime) {
   make("asp", 1);
   start();
   held({{0}, 1, 0});
-  step(StopRequested{ExitCode::Terminated, "SIGTERM"});
+  step(core::StopRequested{ExitCode::Terminated, "SIGTERM"});
   for (int second = 0; second < 90; ++second) {
     now_ += seconds(1);
     for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Pong{});
-    ASSERT_FALSE(stop_of(step(TimerFired{TimerId::Tick})).has_value()) << second;
+    ASSERT_FALSE(stop_of(step(core::TimerFired{core::TimerId::Tick})).has_value()) << second;
   }
-  const Outputs end = give_the_model(1);
-  EXPECT_THAT(all_of<Save>(end), SizeIs(1));
+  const core::Outputs end = give_the_model(1);
+  EXPECT_THAT(all_of<core::Save>(end), SizeIs(1));
   EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Terminated);
 }
 
 TEST_F(ShutdownTest, HoweverTheRunEndsTheModelIsSavedFirst) {
-  const std::vector<Input> ends = {StopRequested{ExitCode::Interrupted, "Ctrl+C"},
-                                   StopRequested{ExitCode::Terminated, "SIGTERM"},
-                                   ProcessDied{.node = worker_node({0}), .signal = 9}};
-  for (const Input& end : ends) {
+  const std::vector<core::Input> ends = {core::StopRequested{ExitCode::Interrupted, "Ctrl+C"},
+                                         core::StopRequested{ExitCode::Terminated, "SIGTERM"},
+                                         core::ProcessDied{.node = worker_node({0}), .signal = 9}};
+  for (const core::Input& end : ends) {
     make("asp", 1);
     start();
     held({{0}, 1, 0});
     EXPECT_FALSE(stop_of(step(end)).has_value()) << "not before it is saved";
-    const Outputs last = give_the_model(1);
-    ASSERT_THAT(all_of<Save>(last), SizeIs(1));
-    EXPECT_EQ(all_of<Save>(last)[0].when, Save::When::Stopped);
+    const core::Outputs last = give_the_model(1);
+    ASSERT_THAT(all_of<core::Save>(last), SizeIs(1));
+    EXPECT_EQ(all_of<core::Save>(last)[0].when, core::Save::When::Stopped);
     EXPECT_NE(stop_of(last)->exit_code, ExitCode::Ok);
     EXPECT_EQ(stats().model.saved, 1U);
   }
@@ -77,10 +77,10 @@ TEST_F(ShutdownTest, HoweverTheRunEndsTheModelIsSavedFirst) {
 TEST_F(ShutdownTest, ASecondStopStillWaitsForTheModel) {
   make("asp", 1);
   start();
-  EXPECT_FALSE(stop_of(step(StopRequested{ExitCode::Interrupted, "Ctrl+C"})).has_value());
+  EXPECT_FALSE(stop_of(step(core::StopRequested{ExitCode::Interrupted, "Ctrl+C"})).has_value());
   EXPECT_FALSE(
-      stop_of(step(StopRequested{ExitCode::Terminated, "the agent has ended"})).has_value());
-  const Outputs end = step(StopRequested{ExitCode::Interrupted, "Ctrl+C"});
+      stop_of(step(core::StopRequested{ExitCode::Terminated, "the agent has ended"})).has_value());
+  const core::Outputs end = step(core::StopRequested{ExitCode::Interrupted, "Ctrl+C"});
   EXPECT_TRUE(stop_of(end).has_value()) << "but the user may be in a hurry";
   EXPECT_THAT(receivers<protocol::Finish>(end), Contains(worker_node({0})))
       << "on whatever machine";
@@ -93,10 +93,10 @@ TEST_F(ShutdownTest, AStopWhileTheCompleteModelIsSavedEndsTheRunAfterwards) {
   evaluator_in();
   start();
   held({{0}, 1, 0});
-  ASSERT_EQ(stats().phase, Phase::Finishing);
-  EXPECT_FALSE(stop_of(step(StopRequested{ExitCode::Interrupted, "Ctrl+C"})).has_value());
-  const Outputs last = give_the_model(stats().version);
-  EXPECT_EQ(all_of<Save>(last).at(0).when, Save::When::Complete);
+  ASSERT_EQ(stats().phase, core::Phase::Finishing);
+  EXPECT_FALSE(stop_of(step(core::StopRequested{ExitCode::Interrupted, "Ctrl+C"})).has_value());
+  const core::Outputs last = give_the_model(stats().version);
+  EXPECT_EQ(all_of<core::Save>(last).at(0).when, core::Save::When::Complete);
   ASSERT_TRUE(stop_of(last).has_value());
   EXPECT_EQ(stop_of(last)->exit_code, ExitCode::Interrupted);
 }
@@ -111,8 +111,8 @@ TEST_F(ShutdownTest, TheLastEvaluationIsOfTheSavedModelHoweverLongItTakes) {
   held({{0}, 1, 0});
   held({{0}, 1, 1});
   held({{0}, 1, 2});
-  const Outputs last = give_the_model(3);
-  EXPECT_THAT(all_of<Save>(last), SizeIs(1)) << "saved before it is measured";
+  const core::Outputs last = give_the_model(3);
+  EXPECT_THAT(all_of<core::Save>(last), SizeIs(1)) << "saved before it is measured";
   const protocol::Evaluate question = sent<protocol::Evaluate>(last).at(0);
   EXPECT_EQ(question.version, 3U);
   EXPECT_TRUE(question.skip_older);
@@ -120,9 +120,9 @@ TEST_F(ShutdownTest, TheLastEvaluationIsOfTheSavedModelHoweverLongItTakes) {
     now_ += seconds(1);
     for (const NodeId node : {server_node(0), server_node(1), kEvaluator})
       say(node, protocol::Pong{});
-    EXPECT_FALSE(stop_of(step(TimerFired{TimerId::Tick})).has_value());
+    EXPECT_FALSE(stop_of(step(core::TimerFired{core::TimerId::Tick})).has_value());
   }
-  const Outputs end = say(kEvaluator, protocol::Evaluated{question.number, 3, 0.5, 1});
+  const core::Outputs end = say(kEvaluator, protocol::Evaluated{question.number, 3, 0.5, 1});
   EXPECT_EQ(stop_of(end)->exit_code, ExitCode::Ok);
   EXPECT_EQ(stats().evaluations.back().version, stats().model.saved);
 }
@@ -134,15 +134,15 @@ TEST_F(ShutdownTest, WithoutAServerTheLastEvaluationIsLeftOut) {
   start();
   held({{0}, 1, 0});
   give_the_model(1);
-  step(PeerDown{server_node(0), "reset"});
-  std::optional<Stop> stop;
+  step(core::PeerDown{server_node(0), "reset"});
+  std::optional<core::Stop> stop;
   for (Duration waited{}; !stop && waited <= 2 * options_.timeouts.server; waited += seconds(1)) {
     now_ += seconds(1);
     say(kEvaluator, protocol::Pong{});
-    stop = stop_of(step(TimerFired{TimerId::Tick}));
+    stop = stop_of(step(core::TimerFired{core::TimerId::Tick}));
   }
   ASSERT_TRUE(stop.has_value());
   EXPECT_EQ(stop->exit_code, ExitCode::Ok) << "the model is saved";
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

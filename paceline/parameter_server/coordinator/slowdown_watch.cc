@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr const char* kCodec = "--compression lowrank:4";
@@ -24,7 +24,7 @@ std::optional<std::string> SlowdownWatch::take(Time now, WorkerId worker,
   if (window_) {
     const Work first{.waited_before = stats_.workers[worker.value].waited};
     Work& work = window_->workers.try_emplace(worker, first).first->second;
-    work.compute_seconds += to_seconds(duration_of(progress.compute_nanoseconds));
+    work.compute_seconds += to_seconds(core::duration_of(progress.compute_nanoseconds));
     work.gradients += progress.gradients;
     work.bytes += static_cast<double>(progress.pushed_bytes + progress.pulled_bytes);
     const double seconds = to_seconds(now - window_->begin);
@@ -71,11 +71,11 @@ std::optional<std::string> SlowdownWatch::judge(double seconds) const {
 }
 
 // The times of all links add up, because the workers share the servers' link.
-std::pair<double, LinkStats> SlowdownWatch::link_load(double seconds) const {
+std::pair<double, core::LinkStats> SlowdownWatch::link_load(double seconds) const {
   double transfer_seconds = 0;
-  LinkStats slowest{.bytes_per_second = HUGE_VAL};
+  core::LinkStats slowest{.bytes_per_second = HUGE_VAL};
   for (const auto& [worker, work] : window_->workers) {
-    const std::optional<LinkStats>& link = stats_.workers[worker.value].link;
+    const std::optional<core::LinkStats>& link = stats_.workers[worker.value].link;
     // A host that was busy when it joined has measured far less than its link now carries.
     if (!link || work.bytes > 2 * link->bytes_per_second * seconds) continue;
     transfer_seconds += work.bytes / link->bytes_per_second;
@@ -122,4 +122,4 @@ std::string SlowdownWatch::other_cause(WorkerId fastest, double seconds) const {
          "free some cores";
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -9,7 +9,7 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Notices that a run is slower than its fastest worker alone, and finds the cause. It also notices
 // that the links limit a run which is faster, and recommends the low-rank codec. It measures in
@@ -19,7 +19,7 @@ class SlowdownWatch {
  public:
   // All references outlive the watch.
   SlowdownWatch(const CoordinatorOptions& options, const Roster& roster, const Strategy& strategy,
-                RunStats& stats)
+                core::RunStats& stats)
       : options_(options), roster_(roster), strategy_(strategy), stats_(stats) {}
 
   // Takes the report of a step. Returns each of the two warnings at most once.
@@ -48,18 +48,18 @@ class SlowdownWatch {
   bool can_use_codec() const;
   // Returns the share of the window in which the servers' link has carried data, and the slowest
   // link.
-  std::pair<double, LinkStats> link_load(double seconds) const;
+  std::pair<double, core::LinkStats> link_load(double seconds) const;
   std::optional<std::string> network_cause(double seconds) const;
   std::string other_cause(WorkerId fastest, double seconds) const;
 
   const CoordinatorOptions& options_;
   const Roster& roster_;
   const Strategy& strategy_;
-  RunStats& stats_;
+  core::RunStats& stats_;
   std::optional<Window> window_;
   bool was_slow_ = false;
   bool was_limited_by_links_ = false;
   bool has_warned_ = false;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,16 +5,16 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Time within which workers that have lost their coordinator find the new one.
 constexpr Duration kRejoin = std::chrono::milliseconds(1500);
 
-Stop servers_disagree() {
+core::Stop servers_disagree() {
   return {.exit_code = ExitCode::Failed,
           .why = "the servers do not agree on where the run stands",
-          .successor = Successor::Generation};
+          .successor = core::Successor::Generation};
 }
 
 // A code tolerates stragglers, so a new coordinator need not wait for them either. It waits only
@@ -45,7 +45,7 @@ Startup::Startup(Parts parts)
 
 void Startup::start() {
   waits_since_ = out_.now();
-  reminder_ = Reminder(out_.now(), kUsualStart);
+  reminder_ = core::Reminder(out_.now(), core::kUsualStart);
   if (options_.history.term == 0 || !options_.history.before) metrics_.stats().started = out_.now();
 }
 
@@ -67,7 +67,7 @@ bool Startup::defers(WorkerId worker) const {
   });
 }
 
-void Startup::machines_changed(const Machines::Change& change) {
+void Startup::machines_changed(const core::Machines::Change& change) {
   for (const WorkerId worker : change.fresh) quorum_.expect(worker);
   for (const WorkerId worker : change.gone) {
     recovery_.forget_deferred(worker);
@@ -80,14 +80,14 @@ Status Startup::check_initial_model(const protocol::Join& join) const {
   const auto& initial = options_.initial_model;
   if (options_.history.resume) return {};
   if (!initial) return fail(initial.error());
-  const Status same = *initial ? has_tensors(**initial, join.tensors) : Status{};
+  const Status same = *initial ? core::has_tensors(**initial, join.tensors) : Status{};
   if (same) return {};
   return fail(Code::InvalidArgument,
               cat("the run of --init-from has another model: ", same.error().what),
               "use the same model, or leave out --init-from");
 }
 
-std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {
+std::optional<core::Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {
   if (options_.history.term > 0 && !has_examined_servers_ && !recovery_.knows_a_code())
     strategy_.adopt(message);
   recovery_.take(server, message);
@@ -154,7 +154,7 @@ Startup::Outcome Startup::begin() {
       regroup(group.remake(ready));
       return Waiting{};
     }
-    if (const auto warning = group.weakness()) out_.log(Level::Warning, *warning);
+    if (const auto warning = group.weakness()) out_.log(core::Level::Warning, *warning);
   }
   if (recovery_.have_servers_trained() && !options_.history.resume &&
       recovery_.do_servers_disagree()) {
@@ -165,8 +165,8 @@ Startup::Outcome Startup::begin() {
 }
 
 void Startup::regroup(std::unique_ptr<CodeGroup> group) {
-  out_.log(Level::Info, cat("the gradient code is now ", group->coding().spec, " of ",
-                            group->coding().workers, " workers"));
+  out_.log(core::Level::Info, cat("the gradient code is now ", group->coding().spec, " of ",
+                                  group->coding().workers, " workers"));
   for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
     recovery_.disown(id);
     recovery_.stop_awaiting(id);
@@ -187,18 +187,19 @@ void Startup::stop_awaiting_other_hosts() {
 }
 
 // After a takeover, new servers may come where the old ones do not.
-Stop Startup::give_up() const {
+core::Stop Startup::give_up() const {
   const bool lacks_servers = options_.history.term > 0 && !roster_.all_registered();
   return {
       .exit_code = ExitCode::Failed,
       .why = cat("not all processes had connected after ", seconds_text(options_.timeouts.start),
                  ": ", roster_.missing(), " missing; see logs/ of the run"),
-      .successor = lacks_servers ? Successor::Generation : Successor::None};
+      .successor = lacks_servers ? core::Successor::Generation : core::Successor::None};
 }
 
 // New servers need a worker's description of the model. A run that will not train again need not
 // wait for that, because the coordinator has the restored model and saves it.
-std::optional<Stop> Startup::give_up_restored_run(const std::optional<Stop>& requested) {
+std::optional<core::Stop> Startup::give_up_restored_run(
+    const std::optional<core::Stop>& requested) {
   if (!options_.history.restores || roster_.has_model()) return std::nullopt;
   if (requested && requested->exit_code != ExitCode::Ok) return requested;
   const bool have_all_ended = std::ranges::all_of(
@@ -207,23 +208,23 @@ std::optional<Stop> Startup::give_up_restored_run(const std::optional<Stop>& req
     rejoin_.reset();
     return std::nullopt;
   }
-  if (!rejoin_.holds(out_)) return failed_stop(cat("no worker is left", rejoin_.advice()));
+  if (!rejoin_.holds(out_)) return core::failed_stop(cat("no worker is left", rejoin_.advice()));
   start();
   return std::nullopt;
 }
 
-Startup::Outcome Startup::tick(const std::optional<Stop>& requested) {
-  if (std::optional<Stop> stop = give_up_restored_run(requested)) return *stop;
+Startup::Outcome Startup::tick(const std::optional<core::Stop>& requested) {
+  if (std::optional<core::Stop> stop = give_up_restored_run(requested)) return *stop;
   const bool is_stopping = requested.has_value();
   const bool has_no_workers = roster_.machines().present_workers().empty();
   const bool may_rejoin = options_.history.term > 0 && has_no_workers && !is_stopping;
   if (may_rejoin && rejoin_.holds(out_)) {
     waits_since_ = out_.now();
-    reminder_ = Reminder(out_.now(), kUsualStart);
+    reminder_ = core::Reminder(out_.now(), core::kUsualStart);
   }
   if (options_.history.term == 0 && has_no_workers) {
     start();
-    if (std::optional<Stop> stop = quorum_.await_workers(out_)) return *stop;
+    if (std::optional<core::Stop> stop = quorum_.await_workers(out_)) return *stop;
   }
   admission_.welcome_initialiser();
   stop_awaiting_other_hosts();
@@ -232,7 +233,7 @@ Startup::Outcome Startup::tick(const std::optional<Stop>& requested) {
   }
   const Duration waited = out_.now() - waits_since_;
   if (reminder_.is_due(out_.now()) && !roster_.missing().empty()) {
-    out_.log(Level::Warning,
+    out_.log(core::Level::Warning,
              cat("still waiting for ", roster_.missing(), " after ", seconds_text(waited),
                  " (up to ", seconds_text(options_.timeouts.start), ")"));
   }
@@ -246,8 +247,8 @@ Startup::Outcome Startup::tick(const std::optional<Stop>& requested) {
   if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
   for (std::uint32_t w = 0; is_first && options_.start_workers == 0 && w < roster_.slots(); ++w) {
     if (!roster_.is_awaited({w})) continue;
-    failures_.note(failure_of(worker_node({w}), FailureCause::Late,
-                              cat("had not connected after ", seconds_text(waited))));
+    failures_.note(core::failure_of(worker_node({w}), core::FailureCause::Late,
+                                    cat("had not connected after ", seconds_text(waited))));
   }
   Outcome outcome = begin();
   // A decision that only some servers have may still be on its way.
@@ -256,4 +257,4 @@ Startup::Outcome Startup::tick(const std::optional<Stop>& requested) {
   return servers_disagree();
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

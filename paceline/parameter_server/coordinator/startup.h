@@ -9,7 +9,7 @@
 #include "paceline/parameter_server/coordinator/membership/failure_log.h"
 #include "paceline/parameter_server/coordinator/recovery.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The first stage of a coordinator. It waits for the servers and for enough workers, recovers the
 // run's state, and hands the state over.
@@ -20,7 +20,7 @@ class Startup {
  public:
   struct Parts {
     CoordinatorOptions& options;  // The servers may make its checkpoint needless.
-    Outbox& out;
+    core::Outbox& out;
     Roster& roster;
     Strategy& strategy;
     DecisionLog& log;
@@ -29,55 +29,55 @@ class Startup {
     FailureLog& failures;
   };
   struct Waiting {};
-  using Outcome = std::variant<Waiting, RunState, Stop>;
+  using Outcome = std::variant<Waiting, RunState, core::Stop>;
 
   explicit Startup(Parts parts);
   void start();
 
   Recovery& recovery() { return recovery_; }
-  Quorum& quorum() { return quorum_; }
+  core::Quorum& quorum() { return quorum_; }
 
   // The Join of this worker must wait for the servers, or for a worker of this host.
   bool defers(WorkerId worker) const;
   // The first worker's model must fit the weights of --init-from.
   Status check_initial_model(const protocol::Join& join) const;
   bool awaits_partitions() const { return awaits_partitions_; }  // It waits for nothing else.
-  void machines_changed(const Machines::Change& change);
+  void machines_changed(const core::Machines::Change& change);
   void postpone(Duration time);  // The coordinator was frozen for `time`.
 
   // Returns a reason to stop if the servers of an earlier coordinator are of no use.
-  std::optional<Stop> take(std::uint32_t server, const protocol::Register& message);
+  std::optional<core::Stop> take(std::uint32_t server, const protocol::Register& message);
   void left(WorkerId worker);
 
   // Call it when a process has come or gone.
   Outcome advance();
   // With a `requested` stop, the run only saves its model, and needs no worker for that.
-  Outcome tick(const std::optional<Stop>& requested);
+  Outcome tick(const std::optional<core::Stop>& requested);
 
  private:
   std::optional<Outcome> await_quorum();  // Null: the machines and their data are there.
   bool lacks_partitions() const;
-  std::optional<Stop> give_up_restored_run(const std::optional<Stop>& requested);
+  std::optional<core::Stop> give_up_restored_run(const std::optional<core::Stop>& requested);
   bool awaits_evaluator() const;
   Outcome begin();
   void regroup(std::unique_ptr<CodeGroup> group);
   void stop_awaiting_other_hosts();
-  Stop give_up() const;
+  core::Stop give_up() const;
 
   CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
   Strategy& strategy_;
   Admission& admission_;
   Metrics& metrics_;
   FailureLog& failures_;
   Recovery recovery_;
-  Quorum quorum_{options_.quorum, roster_.machines()};
-  RejoinWait rejoin_{options_.timeouts, roster_.machines()};
+  core::Quorum quorum_{options_.quorum, roster_.machines()};
+  core::RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   bool has_examined_servers_ = false;
   bool awaits_partitions_ = false;
   Time waits_since_{};
-  Reminder reminder_;
+  core::Reminder reminder_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using StartupTest = CoordinatorTest;
 
@@ -22,7 +22,7 @@ TEST_F(StartupTest, AnUntrustedWorkerNeverGivesTheFirstParameters) {
   servers_in();
   EXPECT_EQ(sent<protocol::Configure>(join(0)).at(0).initialiser, WorkerId{0});
   join(1, 2);
-  const Outputs alone = step(PeerDown{worker_node({0})});
+  const core::Outputs alone = step(core::PeerDown{worker_node({0})});
   EXPECT_EQ(sent<protocol::Configure>(alone).at(0).initialiser, std::nullopt);
   EXPECT_THAT(sent<protocol::Welcome>(alone), IsEmpty());
   EXPECT_EQ(sent<protocol::Configure>(join(0, 3)).at(0).initialiser, WorkerId{0});
@@ -48,7 +48,7 @@ TEST_F(StartupTest, StartsWithAsManyWorkersAsItIsToldAndTheOthersJoin) {
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({2}), protocol::Ready{3})), IsEmpty());
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})), SizeIs(2));
-  EXPECT_EQ(stats().phase, Phase::Training);
+  EXPECT_EQ(stats().phase, core::Phase::Training);
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({1}), protocol::Ready{2})), SizeIs(1));
 }
 
@@ -65,8 +65,8 @@ TEST_F(StartupTest, WhoeverIsNotAwaitedIsNotLate) {
     now_ = seconds(61);
     for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Pong{});
     say(worker_node({0}), protocol::Pong{});
-    step(TimerFired{TimerId::Tick});
-    EXPECT_EQ(stats().phase, Phase::Training);
+    step(core::TimerFired{core::TimerId::Tick});
+    EXPECT_EQ(stats().phase, core::Phase::Training);
     EXPECT_THAT(stats().failures, SizeIs(start_workers == 0 ? 2 : 0));
   }
 }
@@ -74,8 +74,9 @@ TEST_F(StartupTest, WhoeverIsNotAwaitedIsNotLate) {
 TEST_F(StartupTest, WorkersThatEndInOrderBeforeTheyJoinAreNotWaitedFor) {
   make("bsp");
   for (const std::uint32_t w : {0U, 1U}) {
-    step(ProcessDied{.node = kEvaluator, .cause = "exit code 0"});
-    const Outputs out = step(ProcessDied{.node = worker_node({w}), .cause = "exit code 0"});
+    step(core::ProcessDied{.node = kEvaluator, .cause = "exit code 0"});
+    const core::Outputs out =
+        step(core::ProcessDied{.node = worker_node({w}), .cause = "exit code 0"});
     ASSERT_EQ(stop_of(out).has_value(), w == 1);
     if (w == 0) continue;
     EXPECT_EQ(stop_of(out)->exit_code, ExitCode::Failed);
@@ -83,4 +84,4 @@ TEST_F(StartupTest, WorkersThatEndInOrderBeforeTheyJoinAreNotWaitedFor) {
   }
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

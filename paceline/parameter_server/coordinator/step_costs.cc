@@ -5,7 +5,7 @@
 #include <utility>
 #include <vector>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::size_t kRememberedSteps = 32;
@@ -76,8 +76,8 @@ void StepCosts::add(Worker& worker, const Timing& timing) {
 }
 
 // Without a fixed share, the time of a batch is an upper bound.
-StepCost StepCosts::cost_of(const Worker& worker) {
-  StepCost cost{.exchange = median_of(worker.recent, &Timing::exchange)};
+core::StepCost StepCosts::cost_of(const Worker& worker) {
+  core::StepCost cost{.exchange = median_of(worker.recent, &Timing::exchange)};
   if (!worker.fixed_shares.empty()) cost.fixed = median_of(worker.fixed_shares, std::identity{});
   const double fixed = cost.fixed.value_or(0);
   cost.batch = median_of(worker.recent, [&](const Timing& timing) {
@@ -86,4 +86,4 @@ StepCost StepCosts::cost_of(const Worker& worker) {
   return cost;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 
 #include "paceline/core/run_stats.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Measures the StepCost of each worker. The number of parts and the reported speed-up depend on it.
 //
@@ -17,7 +17,7 @@ namespace paceline::core::ps {
 // warm-ups, validations and stalls.
 class StepCosts {
  public:
-  explicit StepCosts(RunStats& stats) : stats_(stats) {}  // `stats` outlives the costs.
+  explicit StepCosts(core::RunStats& stats) : stats_(stats) {}  // `stats` outlives the costs.
 
   void released(const PushId& push, Time now);
   // These two come in any order, and the report may come after the next release. The later one
@@ -49,10 +49,10 @@ class StepCosts {
   OpenStep* find(const PushId& push);
   std::optional<double> close_if_complete(const OpenStep& step);
   static void add(Worker& worker, const Timing& timing);
-  static StepCost cost_of(const Worker& worker);
+  static core::StepCost cost_of(const Worker& worker);
 
-  RunStats& stats_;
+  core::RunStats& stats_;
   std::map<WorkerId, Worker> workers_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -9,7 +9,7 @@
 #include "paceline/core/machines.h"
 #include "paceline/parameter_server/coordinator/full_data_group.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 std::uint32_t partitions_in(const protocol::DataPartitions& partitions) {
@@ -41,7 +41,7 @@ Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::Sync
     // The code replaces the policy with its own BSP, so any other rule would be lost.
     PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
     PACELINE_CHECK(options.codes != nullptr, "a run with a code has the library of codes");
-    const Machines machines(options.machines, options.workers);
+    const core::Machines machines(options.machines, options.workers);
     regroup(std::make_unique<FullDataGroup>(options, machines.present_workers()));
   }
   if (options.stream_unit == StreamUnit::Samples) set_partitions(options.data_partitions, {});
@@ -95,7 +95,7 @@ Status Strategy::check(const protocol::Join& join) const {
               "copy the others to it, or train with --sync bsp or --code frc:s=1");
 }
 
-void Strategy::take(WorkerId worker, const Machine& host, const protocol::Join& join) {
+void Strategy::take(WorkerId worker, const core::Machine& host, const protocol::Join& join) {
   if (!partitions_) set_partitions(partitions_in(join.partitions), {});
   // Only the first worker of a C++ model can change the code here. No server has that code yet.
   if (splits_data() && has_tables(join.tensors) && group_->coding().needs_decoding())
@@ -129,4 +129,4 @@ std::uint64_t Strategy::planned_size(std::uint64_t whole, std::uint64_t left) co
   return policy_->applies_whole_supersteps() ? std::min(whole, left) : whole;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

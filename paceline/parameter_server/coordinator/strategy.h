@@ -10,7 +10,7 @@
 #include "paceline/parameter_server/coordinator/options.h"
 #include "paceline/parameter_server/coordinator/partitioned_group.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The run's policy and its gradient code.
 //
@@ -41,7 +41,7 @@ class Strategy {
   // The error says why the worker's data or its tables do not fit into the run.
   Status check(const protocol::Join& join) const;
   // Takes the partitions of an admitted worker, which has passed check().
-  void take(WorkerId worker, const Machine& host, const protocol::Join& join);
+  void take(WorkerId worker, const core::Machine& host, const protocol::Join& join);
   // With partitioned data, a new coordinator goes on with the code that the servers have. It could
   // make one only after all workers have named their partitions, and some may be frozen.
   void adopt(const protocol::Register& server);
@@ -63,4 +63,4 @@ class Strategy {
   std::unique_ptr<sync::SyncPolicy> policy_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/decision_json.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kLastPushDeadline = std::chrono::seconds(3);  // after a goodbye
@@ -42,7 +42,7 @@ Training::Training(Parts parts, RunState state)
   metrics_.stats().model.table_floats = roster_.parameter_count() - dense_count(roster_.tensors());
   metrics_.training_began(ledger_, roster_.dataset_size());
   checkpointer_.start(ledger_.applied_units());
-  out_.log(Level::Info,
+  out_.log(core::Level::Info,
            cat("training begins: ", roster_.ready_count(), " workers, ", options_.servers,
                " servers, ", roster_.parameter_count(), " parameters, ",
                ledger_.in_units(ledger_.samples()), " ", options_.unit()));
@@ -54,7 +54,7 @@ Training::Training(Parts parts, RunState state)
   }
 }
 
-void Training::start(const std::optional<Stop>& stop) {
+void Training::start(const std::optional<core::Stop>& stop) {
   if (stop) return end(*stop);
   if (options_.evaluation.stop_at_target && metrics_.stats().target_reached) {
     return end({ExitCode::Ok, "the target accuracy is reached"});
@@ -123,7 +123,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
     checkpointer_.begin(decide, version_, progress());
   }
   if (options_.recording.decisions) {
-    out_.emit(Record{Record::File::Decisions, to_json(event, decision, version_)});
+    out_.emit(core::Record{core::Record::File::Decisions, to_json(event, decision, version_)});
   }
   publish(std::move(decide));
 
@@ -170,10 +170,10 @@ void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) 
 void Training::watch_norms(std::span<const PendingPush> pushes) {
   for (const PendingPush& push : pushes) {
     if (!norms_.take(push)) continue;
-    raise_alert(metrics_.stats(), out_, AlertKind::Divergence, push.id.worker,
-                cat("training seems to diverge after ", ledger_.applied_units(), " ",
-                    options_.unit(), ": the gradients are far larger than at the start"),
-                norms_.remedy());
+    core::raise_alert(metrics_.stats(), out_, core::AlertKind::Divergence, push.id.worker,
+                      cat("training seems to diverge after ", ledger_.applied_units(), " ",
+                          options_.unit(), ": the gradients are far larger than at the start"),
+                      norms_.remedy());
   }
 }
 
@@ -182,20 +182,22 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
   const bool has_whole_batches =
       !roster_.split().is_split() && (update.share < 1 || update.largest < update.weight);
   if (has_whole_batches && strategy_.policy().is_asynchronous()) {
-    add_reason(metrics_.stats().pushes.differences,
-               {"policy",
-                "the workers have computed whole batches at the same time, on older weights, so "
-                "the model may have learned less than on one machine: compare the final losses"});
+    core::add_reason(
+        metrics_.stats().pushes.differences,
+        {"policy",
+         "the workers have computed whole batches at the same time, on older weights, so "
+         "the model may have learned less than on one machine: compare the final losses"});
   } else if (has_whole_batches) {
     metrics_.differs({"whole_batches",
                       "each worker trains whole batches, so the run makes fewer steps than one "
                       "machine. Under --sync elastic_bsp, each batch is a step"});
   } else if (update.share < 1 && !strategy_.policy().applies_whole_supersteps()) {
-    add_reason(metrics_.stats().pushes.differences,
-               {"policy",
-                "the policy has applied the gradients one by one, computed on older weights, so "
-                "the model may have learned less than on one machine: compare the final losses. "
-                "--sync bsp makes the steps of one machine"});
+    core::add_reason(
+        metrics_.stats().pushes.differences,
+        {"policy",
+         "the policy has applied the gradients one by one, computed on older weights, so "
+         "the model may have learned less than on one machine: compare the final losses. "
+         "--sync bsp makes the steps of one machine"});
   }
 }
 
@@ -425,7 +427,7 @@ void Training::take(WorkerId id, const protocol::Ask& ask) {
 
 void Training::take(WorkerId id, const protocol::Progress& progress) {
   const PushId push{id, progress.incarnation, progress.step};
-  const Duration pass = duration_of(progress.compute_nanoseconds);
+  const Duration pass = core::duration_of(progress.compute_nanoseconds);
   note_exchange(push, costs_.reported(push, pass, progress.gradients));
   if (regrouping_ && regrouping_->speeds().reported(push, pass, out_.now())) tell_cancelled(id);
   links_.pulled(id, progress.pull);
@@ -462,7 +464,7 @@ void Training::take_over_from_late_workers() {
   deadlines_.tick(out_.now());
   if (slots_.count(SlotState::Waiting) + slots_.count(SlotState::Drained) == 0) return;
   if (const auto next = deadlines_.next_after(out_.now()))
-    out_.emit(SetTimer{TimerId::Wake, *next});
+    out_.emit(core::SetTimer{core::TimerId::Wake, *next});
   const std::vector<WorkerId> overdue = deadlines_.overdue(out_.now());
   const WorkerId main = roster_.machines().main();
   const bool is_main_busy =
@@ -474,7 +476,8 @@ void Training::take_over_from_late_workers() {
 
 // The worker leaves only the policy. It keeps its incarnation, so it needs just one pull to return.
 void Training::take_over(WorkerId id) {
-  out_.log(Level::Info, cat("worker ", id, " is late; the others take over its ", options_.unit()));
+  out_.log(core::Level::Info,
+           cat("worker ", id, " is late; the others take over its ", options_.unit()));
   deadlines_.missed(id);
   metrics_.begin_stall(id);
   protocol::Decide decide;
@@ -603,7 +606,7 @@ void Training::watch_the_quarantine(ExitCode failure) {
 
 // ---- the end ----
 
-void Training::end(Stop reason) {
+void Training::end(core::Stop reason) {
   if (!ending_) ending_ = std::move(reason);
 }
 
@@ -613,4 +616,4 @@ void Training::stop_early() {
   end({ExitCode::Ok, "the test loss has stopped falling"});
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -25,7 +25,7 @@
 // servers, repeated messages and workers that die in the middle of a push. Training translates
 // between the two: feed() gives the policy one event, and carry_out() acts on the answer. Without
 // it, each policy would have to handle all these faults itself.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // How a worker leaves the run.
 enum class Departure : std::uint8_t {
@@ -45,7 +45,7 @@ class Training {
  public:
   struct Parts {
     const CoordinatorOptions& options;
-    Outbox& out;
+    core::Outbox& out;
     Roster& roster;
     Strategy& strategy;
     DecisionLog& log;
@@ -57,7 +57,7 @@ class Training {
   Training(const Training&) = delete;  // Its parts refer to each other.
 
   // Releases the workers that are ready. With `stop`, training ends at once instead.
-  void start(const std::optional<Stop>& stop);
+  void start(const std::optional<core::Stop>& stop);
   void resize(std::uint32_t workers);
 
   // ---- workers, in their current incarnation
@@ -87,8 +87,8 @@ class Training {
 
   // ---- the end
   // Ends training. The first reason counts.
-  void end(Stop reason);
-  const std::optional<Stop>& ending() const { return ending_; }  // null: training goes on
+  void end(core::Stop reason);
+  const std::optional<core::Stop>& ending() const { return ending_; }  // null: training goes on
 
   Quarantine& quarantine() { return quarantine_; }
   const GradientNorms& norms() const { return norms_; }
@@ -136,7 +136,7 @@ class Training {
   void watch_the_quarantine(ExitCode failure);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
   Strategy& strategy_;
   DecisionLog& log_;
@@ -158,7 +158,7 @@ class Training {
   StepDeadlines deadlines_;
   StepCosts costs_{metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};
-  RejoinWait rejoin_{options_.timeouts, roster_.machines()};
+  core::RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   std::optional<Regrouping> regrouping_;  // With partitioned data.
 
   std::unique_ptr<CodeGroup> next_group_;  // Set between an update and the change of the groups.
@@ -167,7 +167,7 @@ class Training {
       leaving_;  // Workers that have said goodbye, and whose last push the servers hold.
   EmptyPushes empty_;
   Time last_ready_at_{};  // when a worker was last ready
-  std::optional<Stop> ending_;
+  std::optional<core::Stop> ending_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

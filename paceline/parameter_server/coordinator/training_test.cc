@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using TrainingTest = CoordinatorTest;
 
@@ -12,7 +12,7 @@ TEST_F(TrainingTest, ReleasesTheFirstSuperstepInRankOrder) {
     EXPECT_EQ(releases[w].batch, 2U);
     EXPECT_EQ(releases[w].samples, (protocol::SampleStream{0, {{2 * w, 2}}}));
   }
-  EXPECT_EQ(stats().phase, Phase::Training);
+  EXPECT_EQ(stats().phase, core::Phase::Training);
 }
 
 TEST_F(TrainingTest, APushCountsOnceWhenAllServersHoldIt) {
@@ -36,7 +36,7 @@ TEST_F(TrainingTest, TheBarrierIsOneUpdateInRankOrder) {
   start();
   EXPECT_THAT(sent<protocol::Decide>(held({{1}, 2, 0})), IsEmpty());
   now_ += seconds(2);
-  const Outputs outputs = held({{0}, 1, 0});
+  const core::Outputs outputs = held({{0}, 1, 0});
   const auto decide = sent<protocol::Decide>(outputs).at(0);
   EXPECT_THAT(decide.updates.at(0).pushes, ElementsAre(PushId{{0}, 1, 0}, PushId{{1}, 2, 0}));
   EXPECT_EQ(decide.updates.at(0).lr, 0.1F);
@@ -50,12 +50,12 @@ TEST_F(TrainingTest, TheBarrierIsOneUpdateInRankOrder) {
 TEST_F(TrainingTest, ALostWorkersBatchGoesToSomebodyElse) {
   make("asp");
   start();
-  const Outputs outputs = step(PeerDown{worker_node({1}), "reset"});
+  const core::Outputs outputs = step(core::PeerDown{worker_node({1}), "reset"});
   EXPECT_THAT(sent<protocol::Decide>(outputs).at(0).drop, ElementsAre(PushId{{1}, 2, 0}));
   ASSERT_THAT(stats().failures, SizeIs(1));
-  EXPECT_EQ(stats().failures[0].cause, FailureCause::Connection);
+  EXPECT_EQ(stats().failures[0].cause, core::FailureCause::Connection);
   EXPECT_EQ(stats().samples.leases_lost, 1U);
-  const Outputs next = held({{0}, 1, 0});
+  const core::Outputs next = held({{0}, 1, 0});
   EXPECT_EQ(first_range(sent<protocol::Lease>(next).at(0)).begin, 2U);
   EXPECT_EQ(sent<protocol::Decide>(next).at(0).updates.at(0).lr, 0.05F) << "planned with the other";
   EXPECT_EQ(sent<protocol::Decide>(held({{0}, 1, 1})).at(0).updates.at(0).lr, 0.1F) << "now alone";
@@ -70,9 +70,9 @@ TEST_F(TrainingTest, AWorkerThatHasSaidGoodbyeIsNeitherSilentNorLate) {
     for (int tick = 0; tick < 16; ++tick) {
       now_ += milliseconds(250);
       say(worker_node({0}), protocol::Pong{});
-      step(TimerFired{TimerId::Tick});
+      step(core::TimerFired{core::TimerId::Tick});
     }
-    EXPECT_EQ(stats().workers[1].state, WorkerStats::State::Out) << policy;
+    EXPECT_EQ(stats().workers[1].state, core::WorkerStats::State::Out) << policy;
     EXPECT_EQ(stats().workers[1].late.stalls, 0U) << policy;
     EXPECT_THAT(stats().failures, IsEmpty()) << policy;
   }
@@ -82,7 +82,7 @@ TEST_F(TrainingTest, ACompletePushCountsThoughItsWorkerDied) {
   make("bsp");
   start();
   held({{1}, 2, 0});
-  step(PeerDown{worker_node({1}), "reset"});
+  step(core::PeerDown{worker_node({1}), "reset"});
   EXPECT_EQ(stats().samples.leases_lost, 0U);
   const auto decide = sent<protocol::Decide>(held({{0}, 1, 0})).at(0);
   EXPECT_THAT(decide.updates.at(0).pushes, SizeIs(2));
@@ -97,7 +97,7 @@ TEST_F(TrainingTest, ADeathThatIsRepairedChangesNoSuperstep) {
     ASSERT_THAT(leases, SizeIs(3));
     held({{0}, 1, 0});
     if (dies) {
-      const auto stand_in = sent<protocol::Lease>(step(PeerDown{worker_node({1}), "reset"}));
+      const auto stand_in = sent<protocol::Lease>(step(core::PeerDown{worker_node({1}), "reset"}));
       ASSERT_THAT(stand_in, SizeIs(1)) << "worker 0 computes the batch of worker 1";
       EXPECT_EQ(stand_in[0].step, 1U);
       EXPECT_EQ(stand_in[0].samples, (protocol::SampleStream{2, {{2, 2}}}));
@@ -118,7 +118,7 @@ TEST_F(TrainingTest, ADeathThatIsRepairedChangesNoSuperstep) {
        {server_node(0), server_node(1), worker_node({0}), worker_node({2}), kEvaluator}) {
     say(node, protocol::Pong{});
   }
-  step(TimerFired{TimerId::Tick});
+  step(core::TimerFired{core::TimerId::Tick});
   held({{0}, 1, 2});
   const auto update = sent<protocol::Decide>(held({{2}, 3, 1})).at(0).updates.at(0);
   EXPECT_THAT(update.pushes, SizeIs(2));
@@ -140,10 +140,10 @@ TEST_F(TrainingTest, ABatchThatFailsOnTwoWorkersIsSkipped) {
   held({{1}, 2, 1}, 0);
   held({{0}, 1, 1});
   ASSERT_THAT(stats().skipped, SizeIs(1));
-  EXPECT_EQ(stats().skipped[0], (Skipped{0, 2, {1}, 1, "too few here, too"}));
-  EXPECT_EQ(stats().phase, Phase::Training);
+  EXPECT_EQ(stats().skipped[0], (core::Skipped{0, 2, {1}, 1, "too few here, too"}));
+  EXPECT_EQ(stats().phase, core::Phase::Training);
   held({{0}, 1, 2});
-  EXPECT_EQ(stats().phase, Phase::Finishing) << "the other samples are applied";
+  EXPECT_EQ(stats().phase, core::Phase::Finishing) << "the other samples are applied";
   EXPECT_EQ(stats().samples.applied, 6U);
 }
 
@@ -151,15 +151,16 @@ TEST_F(TrainingTest, IfNoGradientComesTheRunEndsWithTheFirstReason) {
   make("asp", 1, 100'000);
   start();
   say(worker_node({0}), protocol::Progress{.incarnation = 1, .problem = "the loss is nan"});
-  Outputs outputs;
+  core::Outputs outputs;
   Step step_number = 0;
-  while (stats().phase == Phase::Training && step_number < 100) held({{0}, 1, step_number++}, 0);
-  EXPECT_EQ(stats().phase, Phase::Finishing);
+  while (stats().phase == core::Phase::Training && step_number < 100)
+    held({{0}, 1, step_number++}, 0);
+  EXPECT_EQ(stats().phase, core::Phase::Finishing);
   EXPECT_LT(step_number, 20U);
   outputs = give_the_model(stats().version);
   EXPECT_EQ(stop_of(outputs)->exit_code, ExitCode::Failed);
   EXPECT_THAT(stop_of(outputs)->why, HasSubstr("the loss is nan"));
-  EXPECT_EQ(all_of<Save>(outputs).at(0).when, Save::When::Stopped);
+  EXPECT_EQ(all_of<core::Save>(outputs).at(0).when, core::Save::When::Stopped);
 }
 
 TEST_F(TrainingTest, WithoutABudgetOneEpochFollowsTheOther) {
@@ -172,13 +173,13 @@ TEST_F(TrainingTest, WithoutABudgetOneEpochFollowsTheOther) {
   for (Step step = 0; step < 13; ++step) {
     const bool is_last = step == 12;  // one worker has 4 samples left
     EXPECT_EQ(is_last && last.back().more, false);
-    const Outputs first = held({{0}, 1, step}, 4);
+    const core::Outputs first = held({{0}, 1, step}, 4);
     last = sent<protocol::Lease>(is_last ? first : held({{1}, 2, step}, 4));
   }
   EXPECT_EQ(stats().samples.applied, 100U);
-  EXPECT_EQ(stats().phase, Phase::Training);
+  EXPECT_EQ(stats().phase, core::Phase::Training);
   ASSERT_THAT(last, SizeIs(2)) << "both begin the next epoch, from the same version";
   EXPECT_EQ(std::min(first_range(last[0]).begin, first_range(last[1]).begin), 100U);
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // The update clips the mean of its pushes, as their script would clip the gradient of one batch. A
@@ -77,4 +77,4 @@ double UpdateRule::cooldown(double step_size) const {
   return left < length ? left / length : 1;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

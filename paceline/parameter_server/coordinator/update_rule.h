@@ -5,7 +5,7 @@
 #include "paceline/optim/momentum.h"
 #include "paceline/parameter_server/coordinator/samples/assignment.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A policy says which pushes make an update, but not how far the update moves the model. With n
 // workers, ASP makes n updates where BSP makes one, and its gradients are stale. The same learning
@@ -16,7 +16,7 @@ namespace paceline::core::ps {
 class UpdateRule {
  public:
   UpdateRule(const CoordinatorOptions& options, const Roster& roster, const Ledger& ledger,
-             RunStats& stats)
+             core::RunStats& stats)
       : options_(options), roster_(roster), ledger_(ledger), stats_(stats) {}
 
   // Call it before the ledger settles the pushes, because the schedule reads the ledger.
@@ -33,8 +33,8 @@ class UpdateRule {
   const CoordinatorOptions& options_;
   const Roster& roster_;
   const Ledger& ledger_;
-  RunStats& stats_;
+  core::RunStats& stats_;
   optim::MeanStaleness behind_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

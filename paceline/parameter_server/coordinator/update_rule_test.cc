@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using UpdateRuleTest = CoordinatorTest;
 
@@ -67,7 +67,7 @@ TEST_F(UpdateRuleTest, APushAloneMovesAsItsShareOfAWholeSuperstepUpToTheLastOne)
     start();
     for (std::uint32_t push = 0; 2 * push < budget; ++push) {
       const std::uint32_t samples = std::min(2U, budget - 2 * push);
-      const Outputs outputs = held({{push % 4}, push % 4 + 1, push / 4}, samples);
+      const core::Outputs outputs = held({{push % 4}, push % 4 + 1, push / 4}, samples);
       EXPECT_FLOAT_EQ(sent<protocol::Decide>(outputs).at(0).updates.at(0).lr,
                       0.1F * static_cast<float>(samples) / 8)
           << "push " << push << " of " << budget << " samples";
@@ -82,7 +82,7 @@ TEST_F(UpdateRuleTest, LateGradientsCoolDownAtTheEndForAtMostATwentiethOfTheBudg
     make("asp", 4, budget);
     start();
     for (std::uint32_t push = 0; 2 * push < budget; ++push) {
-      const Outputs outputs = held({{push % 4}, push % 4 + 1, push / 4});
+      const core::Outputs outputs = held({{push % 4}, push % 4 + 1, push / 4});
       ASSERT_NEAR(sent<protocol::Decide>(outputs).at(0).updates.at(0).lr,
                   0.025 * std::min(1.0, (budget - 2 * push) / length), 1e-4)
           << push;
@@ -168,14 +168,14 @@ TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
   start();
   for (std::uint32_t w = 0; w < 3; ++w) held({{w}, w + 1, 0});
   std::vector<protocol::Decide> decides;
-  const auto note = [&](const Outputs& outputs) {
+  const auto note = [&](const core::Outputs& outputs) {
     for (const auto& decide : sent<protocol::Decide>(outputs)) decides.push_back(decide);
   };
-  for (std::uint32_t w = 0; w < 4; ++w) note(step(PeerDown{worker_node({w}), "reset"}));
+  for (std::uint32_t w = 0; w < 4; ++w) note(step(core::PeerDown{worker_node({w}), "reset"}));
   for (int i = 0; i < 60; ++i) {
     now_ += seconds(1);
     for (const std::uint32_t s : {0U, 1U}) say(server_node(s), protocol::Pong{});
-    note(step(TimerFired{TimerId::Tick}));
+    note(step(core::TimerFired{core::TimerId::Tick}));
   }
   int updates = 0;
   for (const auto& decide : decides) {
@@ -187,4 +187,4 @@ TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
   EXPECT_GT(updates, 0);
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

@@ -15,7 +15,7 @@
 
 // What a gradient code adds to a run. parameter_server/push/coded implements it, so the roles
 // compile without linear algebra.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A code, as the coordinator sees it.
 class GradientCode {
@@ -60,4 +60,4 @@ class CodeLibrary {
       const protocol::Configure& configure) const = 0;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 #include "paceline/base/finite.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // A worker states this norm if its sum of squares overflows.
@@ -26,9 +26,9 @@ double squared_norm_without_overflow(std::span<const float> values) {
 
 }  // namespace
 
-double norm_of_payloads(std::span<const PushPart> parts) {
+double norm_of_payloads(std::span<const core::PushPart> parts) {
   double sum = 0;
-  for (const PushPart& part : parts) sum += sum_of_squares(floats(part.payload));
+  for (const core::PushPart& part : parts) sum += sum_of_squares(floats(part.payload));
   return std::isfinite(sum) ? std::sqrt(sum) : kOverflowNorm;
 }
 
@@ -53,4 +53,4 @@ Status check_values(std::span<const float> values, std::span<const ShardPart> pa
   return fail(Code::Corruption, "its values are far larger than its stated norm");
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

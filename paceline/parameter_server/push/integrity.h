@@ -12,10 +12,10 @@
 // A healthy worker passes this check even if training diverges. It sends no gradient that is not
 // finite, and it states the true norm of a huge one. A push that fails is therefore the fault of
 // its sender, and no other worker needs to confirm that (ADR 16).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Returns the norm that a worker states for float32 payloads under a code. It is always finite.
-double norm_of_payloads(std::span<const PushPart> parts);
+double norm_of_payloads(std::span<const core::PushPart> parts);
 
 // Returns Code::Corruption if a value is not finite, or if the values are far larger than
 // `stated_norm`. That norm leaves out the `parts` that are not trained. Without parts, it covers
@@ -23,4 +23,4 @@ double norm_of_payloads(std::span<const PushPart> parts);
 Status check_values(std::span<const float> values, std::span<const ShardPart> parts,
                     double stated_norm);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

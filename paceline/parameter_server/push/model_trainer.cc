@@ -8,10 +8,10 @@
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-ModelTrainer::ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs,
-                           protocol::DataPartitions partitions)
+ModelTrainer::ModelTrainer(core::GradientSource& source, std::uint64_t dataset_size,
+                           std::string inputs, protocol::DataPartitions partitions)
     : source_(source),
       info_{.tensors = source.tensors(),
             .dataset_size = dataset_size,
@@ -23,7 +23,8 @@ Result<std::vector<std::uint64_t>> ModelTrainer::samples_of(const BatchRequest& 
   const bool is_held = batch.partitions.empty() ? held.size() == sizes.size()
                                                 : std::ranges::includes(held, batch.partitions);
   if (!is_held) return fail(Code::InvalidArgument, "this worker lacks a partition of the batch");
-  const PartitionedOrder order(batch.seed, sizes.empty() ? std::vector{info_.dataset_size} : sizes);
+  const core::PartitionedOrder order(batch.seed,
+                                     sizes.empty() ? std::vector{info_.dataset_size} : sizes);
   std::vector<std::uint64_t> samples;
   for (const std::uint32_t partition : batch.partitions) {
     std::ranges::copy(order.samples_in(partition, batch.begin, batch.count),
@@ -53,14 +54,14 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   // The seed depends on the samples alone, so dropout is the same whoever computes the batch.
   Rng rng = Rng(batch.seed).stream("batch", batch.begin);
   for (const std::uint32_t partition : batch.partitions) rng = rng.stream("partition", partition);
-  GradientTask task{.samples = std::move(*samples),
-                    .parameters = {parameters.begin(), parameters.end()},
-                    .gradient = {gradient.begin(), gradient.end()},
-                    .seed = rng.next(),
-                    .cancelled = &batch.cancelled,
-                    .on_final = batch.on_final,
-                    .tables = batch.tables,
-                    .table_gradients = batch.table_gradients};
+  core::GradientTask task{.samples = std::move(*samples),
+                          .parameters = {parameters.begin(), parameters.end()},
+                          .gradient = {gradient.begin(), gradient.end()},
+                          .seed = rng.next(),
+                          .cancelled = &batch.cancelled,
+                          .on_final = batch.on_final,
+                          .tables = batch.tables,
+                          .table_gradients = batch.table_gradients};
   auto result = source_.gradient(task);
   if (!result) return fail(result.error());
   if (!result->is_finite) {
@@ -73,4 +74,4 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
               "if training has diverged, lower optimizer.lr");
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

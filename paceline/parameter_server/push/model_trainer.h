@@ -8,14 +8,14 @@
 #include "paceline/core/gradient_source.h"
 #include "paceline/parameter_server/push/trainer.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A Trainer for a model that only computes gradients: a LibTorch module, an Eigen network or the
 // simulator's objective. It finds the samples of a batch (PartitionedOrder), and copies no model.
 class ModelTrainer final : public Trainer {
  public:
   // `source` outlives the trainer. `dataset_size` counts the training samples and is at least 1.
-  ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs = {},
+  ModelTrainer(core::GradientSource& source, std::uint64_t dataset_size, std::string inputs = {},
                protocol::DataPartitions partitions = {});
 
   const TrainerInfo& info() const override { return info_; }
@@ -26,8 +26,8 @@ class ModelTrainer final : public Trainer {
  private:
   Result<std::vector<std::uint64_t>> samples_of(const BatchRequest& batch) const;
 
-  GradientSource& source_;
+  core::GradientSource& source_;
   TrainerInfo info_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -17,7 +17,7 @@
 #include "paceline/parameter_server/quantization/quantized_push.h"
 #include "paceline/parameter_server/tables/table_push.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr const char* kNoMemory =
@@ -39,9 +39,9 @@ class PlainEncoder : public GradientEncoder {
         tensors_(options.tensors),
         partitions_(std::move(partitions)) {}
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
-    GradientComputed computed{.step = compute.step};
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::GradientComputed computed{.step = compute.step};
     std::vector<std::span<float>> gradient;
     for (const Payload& shard : compute.parameters) {
       const MutablePayload payload = pool_.take(size_of(shard));
@@ -64,7 +64,7 @@ class PlainEncoder : public GradientEncoder {
       // Damaged data is a fault of this worker. The run must not skip the samples for it.
       const bool is_fatal = norm.error().code == Code::Corruption;
       (is_fatal ? computed.error : computed.problem) = to_string(norm.error());
-      for (PushPart& part : computed.parts) part = {};
+      for (core::PushPart& part : computed.parts) part = {};
       return computed;
     }
     computed.loss = result->loss;
@@ -80,9 +80,9 @@ class PlainEncoder : public GradientEncoder {
  private:
   // A script has checked its gradient in its own type, which may have a wider range. The servers
   // would take an overflow of float32 for a fault of this machine.
-  Result<double> checked_norm(std::span<const PushPart> parts) const {
+  Result<double> checked_norm(std::span<const core::PushPart> parts) const {
     std::vector<std::span<const float>> gradient;
-    for (const PushPart& part : parts) gradient.push_back(floats(part.payload));
+    for (const core::PushPart& part : parts) gradient.push_back(floats(part.payload));
     const double norm = norm_of(gradient, tensors_);
     if (norm < double{std::numeric_limits<float>::max()} ||
         std::ranges::all_of(gradient, is_finite))
@@ -102,13 +102,14 @@ class PlainEncoder : public GradientEncoder {
 class GroupEncoder final : public PlainEncoder {
  public:
   GroupEncoder(const EncoderOptions& options, const std::vector<std::uint32_t>& partitions)
-      : PlainEncoder(options, partitions), share_(share_of(partitions, options.partition_sizes)) {}
+      : PlainEncoder(options, partitions),
+        share_(core::share_of(partitions, options.partition_sizes)) {}
 
   double share() const override { return share_; }
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
-    GradientComputed computed = PlainEncoder::make(trainer, compute, cancelled);
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::GradientComputed computed = PlainEncoder::make(trainer, compute, cancelled);
     if (!cancelled && computed.error.empty()) computed.error = computed.problem;
     return computed;
   }
@@ -242,8 +243,8 @@ double norm_of(ConstShards shards, std::span<const Tensor> tensors) {
   return std::isfinite(sum) ? std::sqrt(sum) : double{std::numeric_limits<float>::max()};
 }
 
-GradientComputed carry_out(const Compute& compute, Trainer& trainer,
-                           const std::atomic<bool>& cancelled) {
+core::GradientComputed carry_out(const core::Compute& compute, Trainer& trainer,
+                                 const std::atomic<bool>& cancelled) {
   try {
     trainer.offer_exact(compute.exact_parameters);
     return compute.encoder->make(trainer, compute, cancelled);
@@ -252,13 +253,13 @@ GradientComputed carry_out(const Compute& compute, Trainer& trainer,
   }
 }
 
-MoreComputed carry_out(const ComputeMore& more) {
-  MoreComputed computed{.server = more.server, .answer = {more.question.push}};
+core::MoreComputed carry_out(const core::ComputeMore& more) {
+  core::MoreComputed computed{.server = more.server, .answer = {more.question.push}};
   try {
     const auto payload = more.encoder->more(more.server, more.question);
     if (payload) {
       computed.payload = *payload;
-      computed.answer.norm = norm_of_payloads(std::array{PushPart{*payload}});
+      computed.answer.norm = norm_of_payloads(std::array{core::PushPart{*payload}});
     } else {
       computed.error = to_string(payload.error());
     }
@@ -309,4 +310,4 @@ bool WorkerPushes::is_computing() const {
   return !is_decided(push) && find(push) == nullptr;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

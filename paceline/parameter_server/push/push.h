@@ -26,7 +26,7 @@
 // A push is what a worker sends to the servers for one step, with one payload for each shard. It is
 // one gradient or a coded sum of gradients (coded/). Each kind has a GradientEncoder for
 // the worker and a PushMerger for the server.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 class CodeLibrary;  // codes.h
 
@@ -68,8 +68,8 @@ class GradientEncoder {
   // Only the compute thread calls the others.
   // If `cancelled` becomes true, make() stops after the gradient that it is computing, and nobody
   // uses its result.
-  virtual GradientComputed make(Trainer& trainer, const Compute& compute,
-                                const std::atomic<bool>& cancelled) = 0;
+  virtual core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                                      const std::atomic<bool>& cancelled) = 0;
   // Answers a server that asks for more of the last push. Returns null if it has no answer.
   virtual Result<Payload> more(std::uint32_t server, const protocol::Extend& question);
 };
@@ -80,9 +80,9 @@ double norm_of(ConstShards shards, std::span<const Tensor> tensors);
 
 // Drivers call these on the compute thread, to carry out the worker's outputs of the same name.
 // If memory runs out, the result has an error.
-GradientComputed carry_out(const Compute& compute, Trainer& trainer,
-                           const std::atomic<bool>& cancelled);
-MoreComputed carry_out(const ComputeMore& more);
+core::GradientComputed carry_out(const core::Compute& compute, Trainer& trainer,
+                                 const std::atomic<bool>& cancelled);
+core::MoreComputed carry_out(const core::ComputeMore& more);
 
 // Makes pushes of the kind that the run's coding names. If codes is null, a run with a code is an
 // error.
@@ -166,7 +166,7 @@ class PushMerger {
   virtual Status take(const ServerView&, const protocol::Extension&, const Payload&) { return {}; }
   // The server calls this after each push, answer and decision, and on each tick. The merger looks
   // at everything again and asks workers for what is missing. An error ends the server.
-  virtual Status follow(const ServerView&, Outbox&) { return {}; }
+  virtual Status follow(const ServerView&, core::Outbox&) { return {}; }
   // While this is true, the server does not report new pushes to the coordinator.
   virtual bool holds_back() const { return false; }
 };
@@ -174,4 +174,4 @@ class PushMerger {
 Result<std::unique_ptr<PushMerger>> make_push_merger(const protocol::Configure& configure,
                                                      const CodeLibrary* codes);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,10 +3,10 @@
 #include "paceline/core/sample_order.h"
 #include "tests/fixtures/parameter_server/small_run.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace push_test {
 
-using namespace testing;
+using namespace core::testing;
 using ::testing::ElementsAre;
 using ::testing::FloatNear;
 using ::testing::HasSubstr;
@@ -82,7 +82,7 @@ TEST(PlainPush, ABatchThatFailsCostsOnlyItself) {
   PullSource source(mixed_model());
   SmallRun sound(source, {.workers = 1, .servers = 2});
   SmallRun run(source, {.workers = 2, .servers = 2});
-  const SampleOrder order(3, 1000);
+  const core::SampleOrder order(3, 1000);
   sound.superstep({8});
   sound.parameters();
   source.breaks_at = {order.sample_at(8)};
@@ -113,4 +113,4 @@ TEST(Push, ARunWithACodeIsRefusedWhereThereAreNone) {
 }
 
 }  // namespace push_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -15,7 +15,7 @@
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A trainer tells the run this about itself. The worker copies it into protocol::Join, which
 // explains each field.
@@ -29,7 +29,7 @@ struct TrainerInfo {
   std::string start = {};
   std::uint64_t max_steps = 0;
   protocol::Profile profile = {};
-  OwnMemory memory = {};  // Not sent.
+  core::OwnMemory memory = {};  // Not sent.
   bool has_script_state = false;
   protocol::DataPartitions partitions = {};
 
@@ -49,14 +49,14 @@ struct BatchRequest {
   std::uint64_t count = 0;
   // Becomes true when nobody needs the result. The trainer may then stop with an error.
   const std::atomic<bool>& cancelled;
-  OnFinal on_final = {};  // May be empty.
+  core::OnFinal on_final = {};  // May be empty.
   // If set, receives the loss of a batch that fails because its gradient is not finite.
   float* failed_loss = nullptr;
   // Unless this is empty, the batch has only the range's samples of these partitions of the data.
   std::span<const std::uint32_t> partitions = {};
   // A trainer with a copy of its own must take the changed rows, even if the batch is cancelled.
-  std::span<const Table> tables = {};
-  std::span<RowGradient> table_gradients = {};  // [tables] Output. They start without rows.
+  std::span<const core::Table> tables = {};
+  std::span<core::RowGradient> table_gradients = {};  // [tables] Output. They start without rows.
 };
 
 struct BatchResult {
@@ -97,4 +97,4 @@ class Trainer {
                                                Shards gradient) = 0;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include "paceline/base/copy.h"
 #include "paceline/compression/quantizer.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 bool PullCodec::encode_difference(std::uint64_t seed, std::span<const float> weights,
                                   std::span<float> view, std::span<std::byte> bytes) const {
@@ -39,4 +39,4 @@ void PullCodec::decode(std::span<const std::byte> bytes, std::span<const float> 
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

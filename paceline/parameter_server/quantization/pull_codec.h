@@ -6,7 +6,7 @@
 
 #include "paceline/parameter_server/quantization/shard_layout.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Compresses the difference between a shard's weights and a view of them. All spans cover the
 // shard, and `bytes` has size().
@@ -29,4 +29,4 @@ class PullCodec {
   ShardLayout layout_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,9 +6,9 @@
 #include "paceline/parameter_server/quantization/pull_codec.h"
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-PullDecoder::PullDecoder(Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
+PullDecoder::PullDecoder(core::Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
                          std::span<const protocol::Shard> shards)
     : out_(out), pool_(pool) {
   for (const protocol::Shard& shard : shards) {
@@ -83,4 +83,4 @@ void PullDecoder::report_traffic(protocol::Progress& progress) {
   progress.plain_bytes += std::exchange(plain_bytes_, 0);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

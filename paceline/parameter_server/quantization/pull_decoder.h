@@ -6,7 +6,7 @@
 
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The worker's side of quantized pulls (pull_encoder.h), for one incarnation.
 //
@@ -15,7 +15,7 @@ namespace paceline::core::ps {
 class PullDecoder {
  public:
   // `out` and `pool` outlive the decoder.
-  PullDecoder(Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
+  PullDecoder(core::Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
               std::span<const protocol::Shard> shards);
 
   // Returns the dense float32 weights for the step, or null. Call it also for a cancelled step,
@@ -44,11 +44,11 @@ class PullDecoder {
   };
   Payload next_view(const Shard& shard, const protocol::PullFormat& format, const Payload& encoded);
 
-  Outbox& out_;
+  core::Outbox& out_;
   BufferPool& pool_;
   std::vector<Shard> shards_;
   std::uint64_t pulled_bytes_ = 0;
   std::uint64_t plain_bytes_ = 0;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

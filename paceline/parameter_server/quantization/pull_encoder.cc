@@ -7,7 +7,7 @@
 #include "paceline/base/random.h"
 #include "paceline/parameter_server/quantization/pull_codec.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 Payload concatenate(std::span<const std::span<const std::byte>> sections, BufferPool& pool) {
@@ -100,4 +100,4 @@ Payload PullEncoder::payload_for(Receiver& receiver, const View& view,
   return concatenate(sections, parts_.pool);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -10,7 +10,7 @@
 // Four bits are too few for a weight, but enough for its change. So the server keeps a *view*: the
 // weights as a worker has decoded them. It sends the quantized difference between its shard and
 // that view. The next difference includes the rounding error, so the errors do not add up.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The server's side of quantized pulls. PullDecoder is the worker's side.
 //
@@ -68,4 +68,4 @@ class PullEncoder {
   std::map<NodeId, Receiver> receivers_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 #include "paceline/base/copy.h"
 #include "paceline/compression/quantizer.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 bool PushCodec::encode(const Piece& piece, std::uint64_t seed, std::span<const float> gradient,
                        std::span<std::byte> bytes) {
@@ -54,4 +54,4 @@ bool PushCodec::decode(std::span<const std::byte> bytes, std::span<float> gradie
   return true;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,7 +5,7 @@
 
 #include "paceline/parameter_server/quantization/shard_layout.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Compresses one shard's gradient, piece by piece. All spans cover the shard.
 class PushCodec {
@@ -37,4 +37,4 @@ class PushCodec {
   ShardLayout layout_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

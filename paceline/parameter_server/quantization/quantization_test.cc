@@ -14,7 +14,7 @@
 #include "tests/fuzz/parameter_server/shard_codec_fuzz_target.h"
 
 // The simulator tests pulls under faults (sim/quantization_test.cc).
-namespace paceline::core::ps::quantization_test {
+namespace paceline::parameter_server::quantization_test {
 
 using ::testing::FloatNear;
 using ::testing::Pointwise;
@@ -42,12 +42,12 @@ struct Quantization : ::testing::Test, Trainer {
 
   // Returns the gradient as the server decodes it. It is empty if the worker sends none.
   std::vector<float> push(Compression type = Compression::Int4, bool has_feedback = true) {
-    const Compute compute{
+    const core::Compute compute{
         .count = 1,
         .parameters = {pool.take(kFloats * sizeof(float))},
         .heads = {{.push_compression = {type}, .push_has_feedback = has_feedback}},
         .encoder = encoder};
-    const PushPart part = carry_out(compute, *this, false).parts.at(0);
+    const core::PushPart part = carry_out(compute, *this, false).parts.at(0);
     pushed_bytes = size_of(part.payload);
     const Payload decoded = decode_push(part.compression, part.payload, parts, pool).value();
     return {floats(decoded).begin(), floats(decoded).end()};
@@ -167,8 +167,8 @@ TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
 
 TEST_F(Quantization, PayloadsOfAWrongSizeOrBaseAreRefused) {
   EXPECT_FALSE(decode_push({Compression::Int4}, pool.take(8), parts, pool));
-  Outputs outputs;
-  Outbox out;
+  core::Outputs outputs;
+  core::Outbox out;
   out.begin({}, outputs);
   PullDecoder decoder(out, pool, model.tensors, shards);
   const auto decodes = [&](std::uint64_t process, std::uint64_t base, std::size_t size) {
@@ -191,4 +191,4 @@ TEST(ShardCodecs, SurviveTheFuzzersCorpus) {
                                        fuzzing::fuzz_shard_codec);
 }
 
-}  // namespace paceline::core::ps::quantization_test
+}  // namespace paceline::parameter_server::quantization_test

@@ -9,7 +9,7 @@
 #include "paceline/parameter_server/quantization/push_codec.h"
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Encodes the gradients of one shard from the end, as a backward pass completes them. A trainer may
@@ -48,7 +48,7 @@ class PushEncoder {
   }
 
   // A gradient that is too large to quantize stays float32.
-  PushPart finish(const Payload& gradient) {
+  core::PushPart finish(const Payload& gradient) {
     if (advance(floats(gradient), 0) > 0) return {gradient};
     residual_.swap(next_residual_);
     return {.payload = std::move(payload_), .compression = codec_.compression()};
@@ -93,12 +93,12 @@ class QuantizingEncoder final : public GradientEncoder {
     return plain_->gradients(count, batch);
   }
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
     for (std::uint32_t s = 0; s < compute.heads.size(); ++s) begin(s, compute);
     if (encoders_.empty()) return plain_->make(trainer, compute, cancelled);
 
-    Compute inner = compute;
+    core::Compute inner = compute;
     inner.send_ahead = [&](std::uint32_t shard, Payload payload, std::size_t offset) {
       if (const auto found = encoders_.find(shard); found != encoders_.end()) {
         offset = found->second.advance(floats(payload), offset / sizeof(float));
@@ -106,13 +106,13 @@ class QuantizingEncoder final : public GradientEncoder {
       }
       if (compute.send_ahead) compute.send_ahead(shard, std::move(payload), offset);
     };
-    GradientComputed computed = plain_->make(trainer, inner, cancelled);
+    core::GradientComputed computed = plain_->make(trainer, inner, cancelled);
     if (computed.samples > 0 && !computed.parts.empty()) finish(computed);
     return computed;
   }
 
  private:
-  void begin(std::uint32_t index, const Compute& compute) {
+  void begin(std::uint32_t index, const core::Compute& compute) {
     const protocol::Parameters& head = compute.heads[index];
     if (encoders_.contains(index) && !encoders_.at(index).fits(head)) encoders_.erase(index);
     if (!is_quantized(head.push_compression.type)) return;
@@ -129,7 +129,7 @@ class QuantizingEncoder final : public GradientEncoder {
 
   // The run clips or drops a spike by its norm. The spike's residual would pass that check with the
   // next push, whose norm covers only the new gradient. So the encoder discards such a residual.
-  void finish(GradientComputed& computed) {
+  void finish(core::GradientComputed& computed) {
     constexpr double kSpike = 8;  // An Int4 residual has about an eighth of its gradient's norm.
     const bool follows_spike = std::exchange(last_norm_, computed.norm) > kSpike * computed.norm;
     for (auto& [shard, encoder] : encoders_) {
@@ -166,4 +166,4 @@ Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
   return Payload(gradient);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

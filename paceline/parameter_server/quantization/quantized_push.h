@@ -13,7 +13,7 @@
 // adds the rounding error of each push, its residual, to its next gradient. All other pushes depend
 // only on their gradient and their step. So the workers of a code's group send the same bytes, and
 // a cancelled or lost push leaves no trace.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Wraps an encoder whose payloads have one float32 for each parameter. It compresses the shards
 // whose Parameters ask for that. Under a code, workers with the same partitions have the same
@@ -26,4 +26,4 @@ std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncod
 Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
                             std::span<const ShardPart> parts, BufferPool& pool);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

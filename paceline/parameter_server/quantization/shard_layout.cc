@@ -5,7 +5,7 @@
 #include "paceline/base/random.h"
 #include "paceline/compression/quantizer.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Returns the shape of the piece that follows `done` values. A shard may begin or end within a row.
@@ -68,4 +68,4 @@ ShardLayout::ShardLayout(CompressionSpec compression, std::span<const ShardPart>
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -8,7 +8,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/compression/low_rank.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Consecutive values of one tensor that are encoded together, as a matrix. A piece is short, so it
 // stays in the cache, and a push can leave piece by piece.
@@ -41,4 +41,4 @@ struct ShardLayout {
   std::size_t size = 0;   // bytes
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

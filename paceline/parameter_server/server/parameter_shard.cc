@@ -6,7 +6,7 @@
 
 #include "paceline/base/copy.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 std::vector<optim::Hyperparameters> for_optimizer(
@@ -104,4 +104,4 @@ Payload ParameterShard::whole() {
   return copy_of(std::as_bytes(parameters()), *pool_);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/optim/shard_optimizer.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A ParameterShard holds one server's part of the model, its optimizer, and the snapshots that the
 // server sends.
@@ -54,4 +54,4 @@ class ParameterShard {
   Payload snapshot_;  // Null once the parameters have moved.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kServerTick = std::chrono::milliseconds(500);
@@ -23,7 +23,7 @@ protocol::Arrival arrival_of(const Payload& payload, Duration time) {
 Server::Server(ServerOptions options, BufferPool& pool)
     : options_(std::move(options)), pool_(pool), shard_(pool) {}
 
-Outputs Server::step(Time now, const Input& input, Outputs outputs) {
+core::Outputs Server::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
   return outputs;
@@ -31,22 +31,22 @@ Outputs Server::step(Time now, const Input& input, Outputs outputs) {
 
 void Server::fail(ExitCode exit_code, const std::string& why) {
   if (coordinator_.is_up) out_.send(kCoordinator, protocol::Failed{exit_code, why});
-  on(StopRequested{exit_code, why});
+  on(core::StopRequested{exit_code, why});
 }
 
-void Server::on(const Started&) {
-  out_.emit(Connect{kCoordinator, options_.coordinator});
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kServerTick});
+void Server::on(const core::Started&) {
+  out_.emit(core::Connect{kCoordinator, options_.coordinator});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kServerTick});
 }
 
-void Server::on(const PeerUp& up) {
+void Server::on(const core::PeerUp& up) {
   if (bool* const is_served = served_flag(up.node)) *is_served = false;
   if (up.node != kCoordinator) return;
   coordinator_ = {.is_up = true, .heard = out_.now(), .steady_since = out_.now()};
   introduce();
 }
 
-bool Server::ignores(const Received& received) const {
+bool Server::ignores(const core::Received& received) const {
   if (received.from != kCoordinator) return false;
   const auto* lead = std::get_if<protocol::Lead>(&received.message);
   if (lead == nullptr) return coordinator_.term != term_;
@@ -61,16 +61,16 @@ void Server::take(NodeId from, const protocol::Lead& lead) {
 
 // Workers cannot answer while the run stands still, so that time does not count.
 ServerView Server::view() const {
-  const bool is_steady = out_.now() - coordinator_.heard <= kFrozen;
+  const bool is_steady = out_.now() - coordinator_.heard <= core::kFrozen;
   return {out_.now(),     version_,         workers_,
           options_.retry, options_.give_up, is_steady ? coordinator_.steady_since : out_.now()};
 }
 
-void Server::on(const PeerDown& down) {
+void Server::on(const core::PeerDown& down) {
   pulls_.forget(down.node);
   if (down.node != kCoordinator) return;
   coordinator_.is_up = false;
-  out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
+  out_.log(core::Level::Warning, cat("lost the coordinator: ", down.why));
 }
 
 void Server::take(NodeId from, const protocol::Configure& configure) {
@@ -113,11 +113,11 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
     const auto state = values.subspan(std::min(size, values.size()));
     const bool fits = state.empty() || shard_.set_state(state, initialise.scalars);
     if (!fits && !is_checkpoint) {  // The parameters are still good.
-      out_.log(Level::Warning, cat(to_string(from), " sent another optimizer's state"));
+      out_.log(core::Level::Warning, cat(to_string(from), " sent another optimizer's state"));
     }
     if (values.size() < size || (!fits && is_checkpoint)) {
-      out_.log(Level::Warning, cat(to_string(from), " sent initial parameters of ",
-                                   size_of(payload), " bytes for ", size, " floats"));
+      out_.log(core::Level::Warning, cat(to_string(from), " sent initial parameters of ",
+                                         size_of(payload), " bytes for ", size, " floats"));
       return;
     }
     shard_.set_parameters(values);
@@ -257,7 +257,7 @@ void Server::take(NodeId from, const protocol::Extension& extension, const Paylo
   if (from != worker_node(extension.push.worker) || !initialised_) return;
   if (report_if_corrupt(extension.push, payload, {}, extension.norm)) return;
   if (const Status taken = merger_->take(view(), extension, payload); !taken) {
-    out_.log(Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
+    out_.log(core::Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
   }
   follow();
 }
@@ -449,10 +449,10 @@ void Server::take(NodeId from, const protocol::Pull& pull) {
 
 // ---- liveness and the end ----
 
-void Server::on(const TimerFired& fired) {
-  if (fired.id == TimerId::Wake && initialised_) follow();
-  if (fired.id != TimerId::Tick) return;
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kServerTick});
+void Server::on(const core::TimerFired& fired) {
+  if (fired.id == core::TimerId::Wake && initialised_) follow();
+  if (fired.id != core::TimerId::Tick) return;
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kServerTick});
   if (initialised_) follow();
   if (!coordinator_.is_up || stopped_) return;
   if (!coordinator_.is_led) introduce_state();
@@ -466,18 +466,18 @@ void Server::take(NodeId from, const protocol::Ping& ping) {
 }
 
 void Server::take(NodeId from, const protocol::Finish& finish) {
-  if (from == kCoordinator) on(StopRequested{ExitCode::Ok, finish.why});
+  if (from == kCoordinator) on(core::StopRequested{ExitCode::Ok, finish.why});
 }
 
-void Server::on(const StopRequested& stop) {
-  out_.emit(Stop{stop.exit_code, stop.why});
+void Server::on(const core::StopRequested& stop) {
+  out_.emit(core::Stop{stop.exit_code, stop.why});
   stopped_ = true;
 }
 
-void Server::on(const Received& received) {
+void Server::on(const core::Received& received) {
   if (ignores(received)) return;
   if (received.from == kCoordinator &&
-      out_.now() - std::exchange(coordinator_.heard, out_.now()) > kFrozen) {
+      out_.now() - std::exchange(coordinator_.heard, out_.now()) > core::kFrozen) {
     coordinator_.steady_since = out_.now();
   }
   std::visit(
@@ -493,4 +493,4 @@ void Server::on(const Received& received) {
       received.message);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -21,7 +21,7 @@
 // shards, each with its own server. The shards must still make the same updates in the same order.
 // A server therefore never applies a push when it arrives. It reports the push, and waits for the
 // coordinator's numbered decision, which also says who gets the new parameters (ADR 1).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 struct ServerOptions {
   std::uint32_t index = 0;
@@ -55,7 +55,8 @@ class Server {
   Server(ServerOptions options, BufferPool& pool);
   Server(const Server&) = delete;  // Its parts refer to each other.
 
-  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+  core::Outputs step(Time now, const core::Input& input,
+                     core::Outputs outputs = {});  // Appends to `outputs`.
 
   // Checkers and tests read these.
   std::span<const float> parameters() const { return shard_.parameters(); }
@@ -64,12 +65,12 @@ class Server {
   std::size_t held() const { return held_count_; }
 
  private:
-  void on(const Started&);
-  void on(const Received& received);
-  void on(const PeerUp& up);
-  void on(const PeerDown& down);
-  void on(const TimerFired& fired);
-  void on(const StopRequested& stop);
+  void on(const core::Started&);
+  void on(const core::Received& received);
+  void on(const core::PeerUp& up);
+  void on(const core::PeerDown& down);
+  void on(const core::TimerFired& fired);
+  void on(const core::StopRequested& stop);
   template <typename Other>
   void on(const Other&) {}  // A server ignores all other inputs.
 
@@ -85,7 +86,7 @@ class Server {
   void take(NodeId from, const protocol::Ping& ping);
   void take(NodeId from, const protocol::Finish& finish);
 
-  bool ignores(const Received& received) const;  // It comes from an outdated coordinator.
+  bool ignores(const core::Received& received) const;  // It comes from an outdated coordinator.
   HeldPush* find(const PushId& push);
   std::vector<HeldPush*> held_in_order();
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
@@ -112,7 +113,7 @@ class Server {
 
   ServerOptions options_;
   BufferPool& pool_;
-  Outbox out_;
+  core::Outbox out_;
   bool stopped_ = false;
   struct Link {
     bool is_up = false;
@@ -155,4 +156,4 @@ class Server {
   std::map<NodeId, Reader> readers_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -4,10 +4,10 @@
 
 #include "tests/fixtures/core/testing.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace server_test {
 
-using namespace testing;
+using namespace core::testing;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using ::testing::IsEmpty;
@@ -29,8 +29,8 @@ protocol::Update update(std::vector<PushId> pushes, float lr) {
 class ServerTest : public ::testing::Test {
  protected:
   ServerTest() : server_({.coordinator = "c", .address = "s", .process_id = 5}, pool_) {
-    step(Started{});
-    step(PeerUp{kCoordinator});
+    step(core::Started{});
+    step(core::PeerUp{kCoordinator});
     step(from(kCoordinator,
               protocol::Configure{
                   .count = 2,
@@ -39,24 +39,24 @@ class ServerTest : public ::testing::Test {
     step(from(worker_node({1}), protocol::Initialise{}, payload_of({7, 7})));  // Nobody asked it.
     step(from(worker_node({0}), protocol::Initialise{}, payload_of({1, 2})));
   }
-  Outputs step(const Input& input) { return server_.step(now_, input); }
+  core::Outputs step(const core::Input& input) { return server_.step(now_, input); }
   // The next decision.
-  Outputs decide(protocol::Decide decide) {
+  core::Outputs decide(protocol::Decide decide) {
     decide.number = server_.decided() + 1;
     return step(from(kCoordinator, std::move(decide)));
   }
-  Outputs begin(std::vector<PushId> pushes) {
+  core::Outputs begin(std::vector<PushId> pushes) {
     protocol::Decide begun;
     for (const PushId& push : pushes) begun.recipients.push_back(recipient(push));
     return decide(begun);
   }
-  Outputs give(const PushId& push, const std::vector<float>& gradient) {
+  core::Outputs give(const PushId& push, const std::vector<float>& gradient) {
     return step(from(worker_node(push.worker), protocol::Push{push, 8}, payload_of(gradient)));
   }
-  Outputs tick(Duration after = milliseconds(500)) {
+  core::Outputs tick(Duration after = milliseconds(500)) {
     now_ += after;
     step(from(kCoordinator, protocol::Ping{}));
-    return step(TimerFired{TimerId::Tick});
+    return step(core::TimerFired{core::TimerId::Tick});
   }
   std::vector<float> parameters() const {
     return {server_.parameters().begin(), server_.parameters().end()};
@@ -171,7 +171,7 @@ TEST_F(ServerTest, APushThatComesAgainIsCountedAndOneThatComesTooLateIsNot) {
 
 TEST_F(ServerTest, AnswersWhetherItHasAPush) {
   const auto ask = [&](const PushId& push) {
-    const Outputs outputs = step(from(worker_node(push.worker), protocol::PushQuery{push}));
+    const core::Outputs outputs = step(from(worker_node(push.worker), protocol::PushQuery{push}));
     return sent<protocol::PushAck>(outputs).size() == 1 &&
            sent<protocol::PushMissing>(outputs).empty();
   };
@@ -188,7 +188,7 @@ TEST_F(ServerTest, AnswersWhetherItHasAPush) {
 }
 
 TEST_F(ServerTest, ServesThoseWhoBeginAndThoseWhoAskAgain) {
-  const Outputs outputs = begin({id(0, 4)});
+  const core::Outputs outputs = begin({id(0, 4)});
   EXPECT_THAT(sent<protocol::Parameters>(outputs), ElementsAre(protocol::Parameters{1, 4, 0}));
   EXPECT_THAT(step(from(worker_node({0}), protocol::Pull{1, 4})), IsEmpty())
       << "they are on their way";
@@ -198,17 +198,17 @@ TEST_F(ServerTest, ServesThoseWhoBeginAndThoseWhoAskAgain) {
   EXPECT_THAT(sent<protocol::Parameters>(step(from(worker_node({0}), protocol::Pull{1, 4}))),
               SizeIs(1));
   EXPECT_THAT(step(from(worker_node({0}), protocol::Pull{1, 4})), IsEmpty());
-  step(PeerUp{worker_node({0})});  // what was on the old link is lost
+  step(core::PeerUp{worker_node({0})});  // what was on the old link is lost
   EXPECT_THAT(sent<protocol::Parameters>(step(from(worker_node({0}), protocol::Pull{1, 4}))),
               SizeIs(1));
 }
 
 TEST_F(ServerTest, WhatWasSentDoesNotChangeWhenTheShardMoves) {
-  const Payload first = all_of<Send>(begin({id(0, 0)}))[0].payload;
+  const Payload first = all_of<core::Send>(begin({id(0, 0)}))[0].payload;
   give(id(0, 0), {1, 1});
-  const Outputs outputs =
+  const core::Outputs outputs =
       decide({.updates = {update({id(0, 0)}, 1)}, .recipients = {recipient(id(0, 1))}});
-  const Payload second = all_of<Send>(outputs)[0].payload;
+  const Payload second = all_of<core::Send>(outputs)[0].payload;
   give(id(0, 1), {1, 1});
   decide({.updates = {update({id(0, 1)}, 1)}});
   EXPECT_THAT(floats(first), ElementsAre(1, 2));
@@ -232,13 +232,13 @@ TEST_F(ServerTest, BeginsWithTheStateOfAScriptsOptimizerIfItFits) {
       .initialiser = WorkerId{0}};
   for (const std::vector<float>& sent_state : {std::vector<float>{3, 4}, {5}}) {
     Server server({.coordinator = "c", .address = "s", .process_id = 5}, pool_);
-    server.step(now_, Started{});
-    server.step(now_, PeerUp{kCoordinator});
+    server.step(now_, core::Started{});
+    server.step(now_, core::PeerUp{kCoordinator});
     server.step(now_, from(kCoordinator, configure));
     std::vector<float> all{1, 2};
     all.insert(all.end(), sent_state.begin(), sent_state.end());
     server.step(now_, from(worker_node({0}), protocol::Initialise{}, payload_of(all)));
-    const auto given = all_of<Send>(server.step(
+    const auto given = all_of<core::Send>(server.step(
         now_,
         from(kCoordinator, protocol::Decide{.number = 1, .recipients = {{kCoordinator, 0, 1}}})));
     ASSERT_THAT(given, Not(IsEmpty()));
@@ -254,13 +254,13 @@ TEST_F(ServerTest, RepeatsWhatItHoldsEverLessOftenAndOnANewLink) {
   for (int i = 0; i < 60; ++i) reports += sent<protocol::Held>(tick()).size();
   EXPECT_GE(reports, 4U);
   EXPECT_LE(reports, 7U);
-  EXPECT_THAT(sent<protocol::Held>(step(PeerUp{kCoordinator})), SizeIs(1));
+  EXPECT_THAT(sent<protocol::Held>(step(core::PeerUp{kCoordinator})), SizeIs(1));
 }
 
 TEST_F(ServerTest, ObeysNoEarlierCoordinatorAfterALaterOne) {
   EXPECT_EQ(sent<protocol::Register>(step(from(kCoordinator, protocol::Lead{0, 2}))).at(0).term,
             2U);
-  step(PeerUp{kCoordinator});
+  step(core::PeerUp{kCoordinator});
   for (const protocol::Lead lead : {protocol::Lead{0, 1}, protocol::Lead{1, 3}}) {
     step(from(kCoordinator, lead));
     decide({});
@@ -302,4 +302,4 @@ TEST_F(ServerTest, HoldsOnePushOfEachWorkerHoweverManyCome) {
 }
 
 }  // namespace server_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

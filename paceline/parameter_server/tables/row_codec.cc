@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Removes `count` values from the front of the bytes. Requires that there are enough.
@@ -95,4 +95,4 @@ SplitPayload split_payload(const Payload& payload, std::uint64_t row_bytes) {
   return {slice(payload, 0, cut), slice(payload, cut, size_of(payload) - cut)};
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -16,7 +16,7 @@
 //   uint32 [count]          ascending row numbers, from the table's first row in this shard.
 //                           They are left out if the section has all rows
 //   float32 [count, columns]
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The rows that one table has in one shard.
 struct TablePart {
@@ -68,4 +68,4 @@ struct SplitPayload {
 // A peer may state too many bytes. Then all bytes count as rows, which fail to decode.
 SplitPayload split_payload(const Payload& payload, std::uint64_t row_bytes);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

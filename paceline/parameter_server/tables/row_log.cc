@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 RowLog::RowLog(std::vector<TablePart> parts, std::uint64_t server_process, BufferPool& pool)
     : parts_(std::move(parts)), server_process_(server_process), pool_(&pool) {
@@ -97,4 +97,4 @@ Payload RowLog::all_rows(std::span<const float> shard, const Payload& dense) con
   return draft->finish();
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -10,7 +10,7 @@
 
 #include "paceline/parameter_server/tables/row_codec.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The server's side of the rows in pulls (ADR 34). TableCache is the worker's side.
 //
@@ -66,4 +66,4 @@ class RowLog {
   LastPull last_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::size_t kPullOverhead = 256;  // Bytes of a queued pull beside its payload.
@@ -18,7 +18,7 @@ bool has_all_rows(std::span<const TablePart> parts, const RowSection& section) {
 
 // `table` has the pieces of the earlier shards, and gets the numbers of the rows.
 void write_rows(const TablePart& part, const Payload& section, const Rows& rows,
-                std::span<float> shard, Table& table) {
+                std::span<float> shard, core::Table& table) {
   if (rows.count == part.rows) {  // They may lie in a file.
     table.changed.reset();
     const auto first = static_cast<std::size_t>(rows.values.data() - floats(section).data());
@@ -57,8 +57,8 @@ bool TableCache::take(std::uint32_t server, const protocol::Parameters& head, Pa
   const std::size_t bytes = size_of(rows) + kPullOverhead;
   auto section = decode_rows(queue.parts, std::move(rows));
   if (!section) {
-    out_.log(Level::Warning, cat(to_string(server_node(server)),
-                                 " has sent invalid rows: ", to_string(section.error())));
+    out_.log(core::Level::Warning, cat(to_string(server_node(server)),
+                                       " has sent invalid rows: ", to_string(section.error())));
     return false;
   }
   const auto [process, version] = newest(server);
@@ -70,7 +70,8 @@ bool TableCache::take(std::uint32_t server, const protocol::Parameters& head, Pa
       queue.bytes > kQueueOverTables * table_floats * sizeof(float) + kPullOverhead;
   if (is_whole || is_full) {
     if (!is_whole)
-      out_.log(Level::Debug, cat("drops the queued rows of ", to_string(server_node(server))));
+      out_.log(core::Level::Debug,
+               cat("drops the queued rows of ", to_string(server_node(server))));
     queue.pulls.clear();
     queue.bytes = 0;
   }
@@ -97,8 +98,8 @@ void TableCache::make_writable(const Queue& queue, Copy& copy) {
   if (before) copy_to(floats(before).subspan(dense), floats(copy.values).subspan(dense).begin());
 }
 
-std::vector<Table> TableCache::advance() {
-  std::vector<Table> tables;
+std::vector<core::Table> TableCache::advance() {
+  std::vector<core::Table> tables;
   for (const Tensor& tensor : tensors_) {
     if (tensor.kind == TensorKind::Table)
       tables.push_back({static_cast<std::uint32_t>(tensor.shape.front()), tensor.row_size()});
@@ -114,7 +115,7 @@ std::vector<Table> TableCache::advance() {
     make_writable(queue, copy);
     for (std::size_t t = 0; t < queue.parts.size(); ++t) {
       const TablePart& part = queue.parts[t];
-      Table& table = tables[part.table];
+      core::Table& table = tables[part.table];
       for (const Pull& pull : queue.pulls)
         write_rows(part, pull.rows.payload, pull.rows.tables[t], floats(copy.values), table);
       table.pieces.push_back(slice(copy.values, part.first * sizeof(float),
@@ -134,4 +135,4 @@ Payload TableCache::whole_shard(std::uint32_t server, const Payload& dense) {
   return copy.values;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

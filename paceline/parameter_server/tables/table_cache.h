@@ -8,7 +8,7 @@
 #include "paceline/core/table.h"
 #include "paceline/parameter_server/tables/row_codec.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A worker's copy of the tables, and the worker's side of the rows in pulls (ADR 34). RowLog is the
 // server's side. The copy outlives the worker's incarnations. Without tables it does nothing.
@@ -21,7 +21,8 @@ namespace paceline::core::ps {
 class TableCache {
  public:
   // `out` outlives the cache.
-  TableCache(Outbox& out, std::vector<Tensor> tensors) : out_(out), tensors_(std::move(tensors)) {}
+  TableCache(core::Outbox& out, std::vector<Tensor> tensors)
+      : out_(out), tensors_(std::move(tensors)) {}
 
   // An incarnation begins. Its shards must end between rows.
   void use_servers(std::span<const protocol::Shard> shards);
@@ -33,7 +34,7 @@ class TableCache {
 
   // Applies all queued pulls, because a step begins. Requires that the last take() for each server
   // has returned true, and that the compute thread is idle.
-  std::vector<Table> advance();
+  std::vector<core::Table> advance();
 
   // Returns a whole shard of the step that began last: its `dense` values, followed by its tables.
   // The result never changes, so the next advance() has to copy the tables.
@@ -63,10 +64,10 @@ class TableCache {
   protocol::TableVersion newest(std::uint32_t server) const;
   static void make_writable(const Queue& queue, Copy& copy);
 
-  Outbox& out_;
+  core::Outbox& out_;
   const std::vector<Tensor> tensors_;
   std::vector<Queue> queues_;  // [servers of this incarnation]
   std::vector<Copy> copies_;   // [servers of the step that began last]
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

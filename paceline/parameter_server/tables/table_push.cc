@@ -9,13 +9,13 @@
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Stands between the dense encoder and the trainer, so that only the trainer sees the tables.
 class RowCollector final : public Trainer {
  public:
-  RowCollector(Trainer& trainer, std::span<const Table> tables)
+  RowCollector(Trainer& trainer, std::span<const core::Table> tables)
       : trainer_(trainer), tables_(tables), gradients_(tables.begin(), tables.end()) {}
 
   const TrainerInfo& info() const override { return trainer_.info(); }
@@ -30,7 +30,7 @@ class RowCollector final : public Trainer {
     request.table_gradients = gradients_;
     Result<BatchResult> result = trainer_.compute_gradient(request, parameters, gradient);
     if (!result) return result;
-    for (RowGradient& rows : gradients_) {
+    for (core::RowGradient& rows : gradients_) {
       rows.coalesce();
       if (is_finite(rows.values())) continue;
       if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
@@ -40,12 +40,12 @@ class RowCollector final : public Trainer {
     return result;
   }
 
-  std::span<const RowGradient> gradients() const { return gradients_; }
+  std::span<const core::RowGradient> gradients() const { return gradients_; }
 
  private:
   Trainer& trainer_;
-  std::span<const Table> tables_;
-  std::vector<RowGradient> gradients_;
+  std::span<const core::Table> tables_;
+  std::vector<core::RowGradient> gradients_;
 };
 
 class TableEncoder final : public GradientEncoder {
@@ -60,17 +60,17 @@ class TableEncoder final : public GradientEncoder {
 
   double share() const override { return dense_->share(); }
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
-    Compute inner = compute;
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::Compute inner = compute;
     inner.send_ahead = {};  // The size of the payload is known only after the backward pass.
     RowCollector collector(trainer, compute.tables);
-    GradientComputed computed = dense_->make(collector, inner, cancelled);
+    core::GradientComputed computed = dense_->make(collector, inner, cancelled);
     if (computed.samples == 0) return computed;
 
     double squares = computed.norm * computed.norm;
     std::vector<Unsent> unsent;
-    for (const RowGradient& rows : collector.gradients()) {
+    for (const core::RowGradient& rows : collector.gradients()) {
       squares += sum_of_squares(rows.values());
       unsent.push_back({rows.numbers(), rows.values()});
     }
@@ -102,7 +102,7 @@ class TableEncoder final : public GradientEncoder {
     }
   };
 
-  void add_rows(std::span<const TablePart> parts, std::span<Unsent> unsent, PushPart& push) {
+  void add_rows(std::span<const TablePart> parts, std::span<Unsent> unsent, core::PushPart& push) {
     for (const TablePart& part : parts)
       push.row_bytes += encoded_size(part, unsent[part.table].count_in(part));
     const std::unique_ptr<Draft> draft = pool_.draft(push.row_bytes + size_of(push.payload));
@@ -189,4 +189,4 @@ std::unique_ptr<PushMerger> with_tables(std::unique_ptr<PushMerger> dense,
   return std::make_unique<TableMerger>(std::move(dense), std::move(parts));
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 // Pushes of a model with tables (ADR 34). Each of these two wraps its counterpart for the dense
 // values, and returns that as it is if there are no tables.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The encoder gives the trainer its tables, and puts the rows of their gradients in front of each
 // shard's payload. `dense` must compute exactly one gradient for each step.
@@ -18,4 +18,4 @@ std::shared_ptr<GradientEncoder> with_tables(std::shared_ptr<GradientEncoder> de
 std::unique_ptr<PushMerger> with_tables(std::unique_ptr<PushMerger> dense,
                                         const protocol::Configure& configure);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

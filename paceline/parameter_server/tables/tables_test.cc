@@ -9,10 +9,10 @@
 #include "tests/fixtures/core/testing.h"
 #include "tests/fuzz/parameter_server/table_rows_fuzz_target.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace tables_test {
 
-using namespace testing;
+using namespace core::testing;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using ::testing::IsEmpty;
@@ -33,12 +33,13 @@ protocol::Configure shard_of(const std::vector<Tensor>& tensors) {
 }
 
 // Pushes a section of rows, without dense values, to a server that has one table of 4 x 1.
-Outputs push_to_server(const std::vector<float>& rows, std::uint64_t row_bytes) {
+core::Outputs push_to_server(const std::vector<float>& rows, std::uint64_t row_bytes) {
   HeapPool pool;
   Server server({.process_id = 5}, pool);
   const NodeId worker = worker_node({0});
-  for (const Input& input :
-       {Input(Started{}), Input(PeerUp{kCoordinator}), from(kCoordinator, shard_of({table(4, 1)})),
+  for (const core::Input& input :
+       {core::Input(core::Started{}), core::Input(core::PeerUp{kCoordinator}),
+        from(kCoordinator, shard_of({table(4, 1)})),
         from(worker, protocol::Initialise{}, payload_of({1, 2, 3, 4})),
         from(kCoordinator, protocol::Decide{.number = 1, .recipients = {{worker, 1, 0}}})}) {
     server.step({}, input);
@@ -61,7 +62,7 @@ TEST(Tables, TheServerRefusesBadRows) {
       {{}, "no count"}};
   for (const auto& [rows, why] : bad) {
     for (const std::uint64_t row_bytes : {rows.size() * sizeof(float), std::size_t{1} << 40U}) {
-      const Outputs outputs = push_to_server(rows, row_bytes);
+      const core::Outputs outputs = push_to_server(rows, row_bytes);
       ASSERT_THAT(sent<protocol::PushRefused>(outputs), SizeIs(1)) << why;
       EXPECT_THAT(sent<protocol::PushRefused>(outputs)[0].why, HasSubstr(why));
       EXPECT_THAT(sent<protocol::Held>(outputs), IsEmpty());
@@ -71,13 +72,13 @@ TEST(Tables, TheServerRefusesBadRows) {
 }
 
 TEST(Tables, TheServerReportsRowsThatAreNotFinite) {
-  const Outputs outputs = push_to_server({word(1), word(0), HUGE_VALF}, 12);
+  const core::Outputs outputs = push_to_server({word(1), word(0), HUGE_VALF}, 12);
   EXPECT_THAT(sent<protocol::PushCorrupt>(outputs), SizeIs(1));
   EXPECT_THAT(sent<protocol::Held>(outputs), IsEmpty());
 }
 
 TEST(Tables, AGradientRefusesABadRowAndAddsUpTheOthers) {
-  RowGradient gradient(Table{.rows = 3, .columns = 2});
+  core::RowGradient gradient(core::Table{.rows = 3, .columns = 2});
   const auto add = [&](std::uint64_t row, const std::vector<float>& values) {
     return gradient.add(row, values).has_value();
   };
@@ -159,8 +160,8 @@ TEST(Tables, ShardsEndBetweenRowsAndAreNeverEmpty) {
 
 // A worker whose steps are all cancelled gets pulls, and never applies them.
 TEST(Tables, AWorkerWithAFullQueueAsksForTheRowsSinceItsLastStep) {
-  Outputs outputs;
-  Outbox out;
+  core::Outputs outputs;
+  core::Outbox out;
   out.begin({}, outputs);
   TableCache cache(out, {table(2, 1)});
   cache.use_servers(std::vector<protocol::Shard>{{0, "", 0, 2}});
@@ -175,7 +176,7 @@ TEST(Tables, AWorkerWithAFullQueueAsksForTheRowsSinceItsLastStep) {
   EXPECT_THAT(sent<protocol::Pull>(outputs),
               ElementsAre(protocol::Pull{.tables = protocol::TableVersion{7, 1}}));
   ASSERT_TRUE(take(version, 1, {word(1), word(1), 6}));
-  const Table patched = cache.advance().front();
+  const core::Table patched = cache.advance().front();
   EXPECT_THAT(floats(patched.pieces.at(0)), ElementsAre(1, 6));
   EXPECT_EQ(patched.changed, std::vector<std::uint32_t>{1});
 }
@@ -186,4 +187,4 @@ TEST(Tables, SurviveTheCorpusAndItsMutations) {
 }
 
 }  // namespace tables_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::size_t kMaxMarkers = 16;  // Maximum number of versions that servers may be apart.
@@ -19,7 +19,7 @@ CachedModel::CachedModel(TableCache& tables, std::vector<Tensor> tensors,
       inputs_(std::move(inputs)),
       facts_(std::move(facts)) {}
 
-void CachedModel::note(const Received& received) {
+void CachedModel::note(const core::Received& received) {
   if (received.from != kCoordinator) return;
   if (const auto* welcome = std::get_if<protocol::Welcome>(&received.message)) {
     if (welcome->incarnation == welcome_.incarnation) return;
@@ -33,7 +33,7 @@ void CachedModel::note(const Received& received) {
   }
 }
 
-void CachedModel::note(const Compute& step) {
+void CachedModel::note(const core::Compute& step) {
   if (!step.tables.empty()) cached_.reset();
   last_step_.reset();
   const Version version = step.heads.front().version;
@@ -71,27 +71,27 @@ Payload CachedModel::piece(const protocol::FetchWeights& wanted) const {
   return nullptr;
 }
 
-std::optional<Checkpoint> CachedModel::checkpoint() const {
+std::optional<core::Checkpoint> CachedModel::checkpoint() const {
   if (!cached_) return std::nullopt;
   const protocol::RunProgress& progress = cached_->marker.progress;
-  Checkpoint checkpoint{.tensors = tensors_,
-                        .inputs = inputs_,
-                        .start = cached_->welcome.start,
-                        .seed = cached_->welcome.seed,
-                        .dataset_size = dataset_size_,
-                        .version = cached_->marker.version,
-                        .samples = progress.samples,
-                        .samples_skipped = progress.samples_skipped,
-                        .settled = progress.settled,
-                        .policy_state = progress.policy,
-                        .facts = facts_,
-                        .optimizer_lag = progress.samples};
+  core::Checkpoint checkpoint{.tensors = tensors_,
+                              .inputs = inputs_,
+                              .start = cached_->welcome.start,
+                              .seed = cached_->welcome.seed,
+                              .dataset_size = dataset_size_,
+                              .version = cached_->marker.version,
+                              .samples = progress.samples,
+                              .samples_skipped = progress.samples_skipped,
+                              .settled = progress.settled,
+                              .policy_state = progress.policy,
+                              .facts = facts_,
+                              .optimizer_lag = progress.samples};
   for (std::size_t s = 0; s < cached_->dense.size(); ++s) {
     const Payload values = shard(s);
     checkpoint.shards.push_back({floats(values).size(), values});
   }
-  if (!check_finite(checkpoint)) return std::nullopt;
+  if (!core::check_finite(checkpoint)) return std::nullopt;
   return checkpoint;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

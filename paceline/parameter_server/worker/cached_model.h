@@ -11,7 +11,7 @@
 #include "paceline/core/io.h"
 #include "paceline/parameter_server/tables/table_cache.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A worker caches the weights of its last step, with the run's progress at that version. So each
 // host has a copy of the model at no cost to the network. The copy lacks the state of the servers'
@@ -29,11 +29,11 @@ class CachedModel {
   CachedModel(TableCache& tables, std::vector<Tensor> tensors, std::uint64_t dataset_size,
               std::string inputs, std::vector<protocol::Fact> facts = {});
 
-  void note(const Received& received);  // Call it with each message that the worker gets.
-  void note(const Compute& step);       // Call it with each step that begins.
+  void note(const core::Received& received);  // Call it with each message that the worker gets.
+  void note(const core::Compute& step);       // Call it with each step that begins.
   // These two return null before the first whole model.
   std::optional<protocol::CommitMarker> marker() const;
-  std::optional<Checkpoint> checkpoint() const;
+  std::optional<core::Checkpoint> checkpoint() const;
   // Returns the next bytes of the flat vector, or null if the cache does not have them.
   Payload piece(const protocol::FetchWeights& wanted) const;
 
@@ -62,4 +62,4 @@ class CachedModel {
   std::optional<Whole> cached_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

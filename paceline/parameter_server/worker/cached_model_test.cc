@@ -2,32 +2,32 @@
 
 #include "tests/fixtures/core/testing.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace cached_model_test {
 
-using namespace testing;
+using namespace core::testing;
 using ::testing::ElementsAre;
 
 class CachedModelTest : public ::testing::Test {
  protected:
   void welcome(Incarnation incarnation) {
-    cached_.note(Received{
+    cached_.note(core::Received{
         kCoordinator,
         protocol::Welcome{
             .incarnation = incarnation, .shards = {{0, "a", 0, 2}, {1, "b", 2, 1}}, .seed = 7}});
   }
   void marker(Version version) {
-    cached_.note(Received{kCoordinator,
-                          protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}}});
+    cached_.note(core::Received{
+        kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}}});
   }
   // A step begins with the weights 1, 2 and `last`. Its two shards have these versions.
   void step(Version first, Version second, float last) {
-    cached_.note(Compute{
+    cached_.note(core::Compute{
         .parameters = {payload_of({1, 2}), payload_of({last})},
         .heads = {{.incarnation = 1, .version = first}, {.incarnation = 1, .version = second}}});
   }
 
-  Outbox out_;
+  core::Outbox out_;
   TableCache tables_{out_, {}};
   CachedModel cached_{tables_, {{"w", {3}}}, 100, "as they are"};
 };
@@ -62,27 +62,27 @@ TEST_F(CachedModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
   welcome(1);
   marker(5);
   step(5, 5, 3);
-  Checkpoint checkpoint = cached_.checkpoint().value();
-  Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
-                     .tensors = {{"w", {3}}},
-                     .optimizer_configs = {{"sgd", 0.9}},
-                     .scalars = {8},
-                     .dataset_size = 100};
-  take_optimizers(checkpoint, earlier);
+  core::Checkpoint checkpoint = cached_.checkpoint().value();
+  core::Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
+                           .tensors = {{"w", {3}}},
+                           .optimizer_configs = {{"sgd", 0.9}},
+                           .scalars = {8},
+                           .dataset_size = 100};
+  core::take_optimizers(checkpoint, earlier);
   EXPECT_THAT(checkpoint.shards.at(0).parameters(), ElementsAre(1, 2, 3));
   EXPECT_THAT(checkpoint.shards.at(0).vector(1), ElementsAre(4, 5, 6));
   EXPECT_EQ(checkpoint.optimizer_configs, earlier.optimizer_configs);
   earlier.tensors = {{"other", {3}}};
   earlier.scalars = {1};
-  take_optimizers(checkpoint, earlier);
+  core::take_optimizers(checkpoint, earlier);
   EXPECT_THAT(checkpoint.scalars, ElementsAre(8)) << "it is of another model";
 }
 
 TEST(Checkpoint, ScalarsFollowTheirTensorsIntoAnotherOrder) {
-  const Checkpoint saved{.tensors = {{"a", {3}}, {"b", {1}}}, .scalars = {1, 2, 3, 4}};
-  EXPECT_THAT(scalars_of(saved, std::vector{saved.tensors[1], saved.tensors[0]}),
+  const core::Checkpoint saved{.tensors = {{"a", {3}}, {"b", {1}}}, .scalars = {1, 2, 3, 4}};
+  EXPECT_THAT(core::scalars_of(saved, std::vector{saved.tensors[1], saved.tensors[0]}),
               ElementsAre(3, 4, 1, 2));
 }
 
 }  // namespace cached_model_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

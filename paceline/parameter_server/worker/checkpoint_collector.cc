@@ -4,9 +4,9 @@
 #include <chrono>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-void CheckpointCollector::begin(Checkpoint model, bool awaits_script) {
+void CheckpointCollector::begin(core::Checkpoint model, bool awaits_script) {
   collection_.reset();
   if (model.shards.size() != links_.size()) return;
   for (std::uint32_t s = 0; s < links_.size(); ++s) {
@@ -37,14 +37,14 @@ void CheckpointCollector::ask_servers() {
     out_.send(server_node(s), protocol::FetchOptimizer{number_});
 }
 
-std::optional<Checkpoint> CheckpointCollector::take(std::uint32_t server,
-                                                    const protocol::ShardState& head,
-                                                    const Payload& payload) {
+std::optional<core::Checkpoint> CheckpointCollector::take(std::uint32_t server,
+                                                          const protocol::ShardState& head,
+                                                          const Payload& payload) {
   if (!collection_ || head.number != number_) return std::nullopt;
-  Checkpoint& checkpoint = collection_->checkpoint;
+  core::Checkpoint& checkpoint = collection_->checkpoint;
   if (server >= checkpoint.shards.size()) return std::nullopt;
-  const Checkpoint::Shard shard{checkpoint.shards[server].count, payload};
-  const auto differs = [&](const Checkpoint::Shard& other) {
+  const core::Checkpoint::Shard shard{checkpoint.shards[server].count, payload};
+  const auto differs = [&](const core::Checkpoint::Shard& other) {
     return other.values &&
            (other.vectors() != shard.vectors() || checkpoint.version != head.version);
   };
@@ -56,10 +56,10 @@ std::optional<Checkpoint> CheckpointCollector::take(std::uint32_t server,
   }
   checkpoint.shards[server] = shard;
   checkpoint.version = head.version;
-  const auto is_missing = [](const Checkpoint::Shard& each) { return !each.values; };
+  const auto is_missing = [](const core::Checkpoint::Shard& each) { return !each.values; };
   if (std::ranges::any_of(checkpoint.shards, is_missing)) return std::nullopt;
 
-  Checkpoint whole = std::exchange(collection_, std::nullopt)->checkpoint;
+  core::Checkpoint whole = std::exchange(collection_, std::nullopt)->checkpoint;
   whole.optimizer_configs = head.optimizer_configs;
   whole.scalars = head.scalars;
   whole.samples = head.progress.samples;
@@ -67,7 +67,7 @@ std::optional<Checkpoint> CheckpointCollector::take(std::uint32_t server,
   whole.settled = head.progress.settled;
   whole.policy_state = head.progress.policy;
   whole.optimizer_lag = 0;
-  return check_finite(whole) ? std::optional(std::move(whole)) : std::nullopt;
+  return core::check_finite(whole) ? std::optional(std::move(whole)) : std::nullopt;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,9 +3,9 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-void ComputeSlot::begin_batch(const Compute& compute, Time now) {
+void ComputeSlot::begin_batch(const core::Compute& compute, Time now) {
   state_ = State::Busy;
   began_ = now;
   const std::uint64_t part = std::min({compute.count, compute.batch, split_.positions});
@@ -25,13 +25,13 @@ void ComputeSlot::disown() {
   finished_ = {};
 }
 
-Time ComputeSlot::hold(const GradientComputed& computed) {
+Time ComputeSlot::hold(const core::GradientComputed& computed) {
   state_ = State::Holding;
   finished_ = computed;
   return floor_;
 }
 
-std::optional<GradientComputed> ComputeSlot::release(Time now) {
+std::optional<core::GradientComputed> ComputeSlot::release(Time now) {
   if (state_ != State::Holding || now < floor_) return std::nullopt;
   state_ = State::Free;
   Duration& took = finished_.took;
@@ -39,4 +39,4 @@ std::optional<GradientComputed> ComputeSlot::release(Time now) {
   return std::exchange(finished_, {});
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/core/io.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The worker's view of its compute thread, which does one task at a time. The slot also times the
 // batches, and holds a result back until the step floor has passed.
@@ -15,7 +15,7 @@ namespace paceline::core::ps {
 class ComputeSlot {
  public:
   // step_floor: no whole batch takes less time. This emulates a slow machine.
-  explicit ComputeSlot(Duration step_floor, BatchSplit split = {})
+  explicit ComputeSlot(Duration step_floor, core::BatchSplit split = {})
       : step_floor_(step_floor), split_(split) {}
 
   bool is_free() const { return state_ == State::Free; }
@@ -23,25 +23,25 @@ class ComputeSlot {
   bool has_work() const { return is_busy() || state_ == State::Holding; }
 
   void begin_task() { state_ = State::Busy; }  // It is not a batch.
-  void begin_batch(const Compute& compute, Time now);
+  void begin_batch(const core::Compute& compute, Time now);
   // The thread has answered. False: nobody wants the answer.
   bool end_task();
   // Nobody wants the running task or the held result any more.
   void disown();
 
   // Keeps the result of the last batch. Returns the time from which release() gives it back.
-  Time hold(const GradientComputed& computed);
-  std::optional<GradientComputed> release(Time now);  // Its `took` includes the floor.
+  Time hold(const core::GradientComputed& computed);
+  std::optional<core::GradientComputed> release(Time now);  // Its `took` includes the floor.
 
  private:
   enum class State : std::uint8_t { Free, Busy, Disowned, Holding };
 
   Duration step_floor_;
-  BatchSplit split_;
+  core::BatchSplit split_;
   State state_ = State::Free;
-  GradientComputed finished_;
+  core::GradientComputed finished_;
   Time began_{};
   Time floor_{};  // Earliest end of the batch.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

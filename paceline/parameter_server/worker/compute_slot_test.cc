@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace compute_slot_test {
 
 TEST(ComputeSlot, HoldsAResultForTheFloorOfEachGradient) {
@@ -26,4 +26,4 @@ TEST(ComputeSlot, ADisownedTaskKeepsTheThreadBusyAndItsResultIsLost) {
 }
 
 }  // namespace compute_slot_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

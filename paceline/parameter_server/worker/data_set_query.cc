@@ -2,30 +2,30 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kRepeatQuery = std::chrono::seconds(1);
 
 }  // namespace
 
-Outputs DataSetQuery::step(Time now, const Input& input, Outputs outputs) {
+core::Outputs DataSetQuery::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
-  if (std::holds_alternative<Started>(input)) {
+  if (std::holds_alternative<core::Started>(input)) {
     deadline_ = now + timeout_;
-    out_.emit(Connect{kCoordinator, coordinator_});
+    out_.emit(core::Connect{kCoordinator, coordinator_});
     tick();
-  } else if (std::holds_alternative<TimerFired>(input)) {
+  } else if (std::holds_alternative<core::TimerFired>(input)) {
     tick();
-  } else if (std::holds_alternative<PeerUp>(input)) {
+  } else if (std::holds_alternative<core::PeerUp>(input)) {
     is_linked_ = true;
     out_.send(kCoordinator, own_);
-  } else if (std::holds_alternative<PeerDown>(input)) {
+  } else if (std::holds_alternative<core::PeerDown>(input)) {
     is_linked_ = false;
-  } else if (const auto* received = std::get_if<Received>(&input)) {
+  } else if (const auto* received = std::get_if<core::Received>(&input)) {
     take(received->message);
-  } else if (const auto* request = std::get_if<StopRequested>(&input)) {
-    out_.emit(Stop{request->exit_code, request->why});
+  } else if (const auto* request = std::get_if<core::StopRequested>(&input)) {
+    out_.emit(core::Stop{request->exit_code, request->why});
   }
   return outputs;
 }
@@ -36,18 +36,19 @@ void DataSetQuery::take(const protocol::Message& message) {
   } else if (const auto* expelled = std::get_if<protocol::Expelled>(&message)) {
     if (expelled->incarnation == 0) answer_ = fail(Code::InvalidArgument, expelled->why);
   } else if (const auto* finish = std::get_if<protocol::Finish>(&message)) {
-    out_.emit(Stop{ExitCode::Ok, finish->why});
+    out_.emit(core::Stop{ExitCode::Ok, finish->why});
   }
-  if (answer_) out_.emit(Stop{ExitCode::Ok, "the run has answered"});
+  if (answer_) out_.emit(core::Stop{ExitCode::Ok, "the run has answered"});
 }
 
 void DataSetQuery::tick() {
   if (out_.now() >= deadline_) {
-    return out_.emit(Stop{ExitCode::Failed, cat("the run has not named its training set within ",
-                                                seconds_text(timeout_))});
+    return out_.emit(
+        core::Stop{ExitCode::Failed,
+                   cat("the run has not named its training set within ", seconds_text(timeout_))});
   }
   if (is_linked_) out_.send(kCoordinator, own_);
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kRepeatQuery});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kRepeatQuery});
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

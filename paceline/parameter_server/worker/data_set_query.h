@@ -7,7 +7,7 @@
 #include "paceline/core/io.h"
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A script with partitioned data runs this role before its Worker. It states the script's
 // partitions, and stops when the coordinator has answered with the whole training set (ADR 33).
@@ -17,7 +17,8 @@ class DataSetQuery {
   DataSetQuery(std::string coordinator, protocol::OwnPartitions own, Duration timeout)
       : coordinator_(std::move(coordinator)), own_(std::move(own)), timeout_(timeout) {}
 
-  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+  core::Outputs step(Time now, const core::Input& input,
+                     core::Outputs outputs = {});  // Appends to `outputs`.
 
   // The answer, or why the run has refused the partitions. It is null if the run has ended.
   const std::optional<Result<protocol::DataPartitions>>& answer() const { return answer_; }
@@ -29,10 +30,10 @@ class DataSetQuery {
   std::string coordinator_;  // Its address.
   protocol::OwnPartitions own_;
   Duration timeout_;
-  Outbox out_;
+  core::Outbox out_;
   Time deadline_{};
   bool is_linked_ = false;
   std::optional<Result<protocol::DataPartitions>> answer_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

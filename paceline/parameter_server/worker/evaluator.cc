@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kEvaluatorTick = std::chrono::milliseconds(500);
@@ -24,7 +24,7 @@ Payload join_shards(const std::vector<Payload>& shards) {
 
 Evaluator::Evaluator(EvaluatorOptions options) : options_(std::move(options)) {}
 
-Outputs Evaluator::step(Time now, const Input& input, Outputs outputs) {
+core::Outputs Evaluator::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
   return outputs;
@@ -34,13 +34,13 @@ void Evaluator::stop(ExitCode exit_code, const std::string& why) {
   if (exit_code != ExitCode::Ok && coordinator_up_) {
     out_.send(kCoordinator, protocol::Failed{exit_code, why});
   }
-  out_.emit(Stop{exit_code, why});
+  out_.emit(core::Stop{exit_code, why});
   stopped_ = true;
 }
 
-void Evaluator::on(const Started&) {
-  out_.emit(Connect{kCoordinator, options_.coordinator});
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kEvaluatorTick});
+void Evaluator::on(const core::Started&) {
+  out_.emit(core::Connect{kCoordinator, options_.coordinator});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kEvaluatorTick});
 }
 
 void Evaluator::join() {
@@ -49,7 +49,7 @@ void Evaluator::join() {
             protocol::Join{options_.process_id, attempt_, options_.parameter_count, 0});
 }
 
-void Evaluator::on(const PeerUp& up) {
+void Evaluator::on(const core::PeerUp& up) {
   if (up.node.role == Role::Server && up.node.index < shards_.size()) {
     for (const Task& task : tasks_) {  // Parameters that were sent without a link are lost.
       if (!task.parameters[up.node.index]) out_.send(up.node, protocol::Pull{0, task.what.number});
@@ -61,7 +61,7 @@ void Evaluator::on(const PeerUp& up) {
   join();
 }
 
-void Evaluator::on(const PeerDown& down) {
+void Evaluator::on(const core::PeerDown& down) {
   if (down.node == kCoordinator) coordinator_up_ = false;
 }
 
@@ -70,7 +70,7 @@ void Evaluator::take(NodeId from, const protocol::Welcome& welcome) {
   std::ranges::sort(shards, {}, &protocol::Shard::server);
   if (from != kCoordinator || shards == shards_) return;
   for (std::size_t s = shards.size(); s < shards_.size(); ++s) {
-    out_.emit(Disconnect{server_node(static_cast<std::uint32_t>(s))});
+    out_.emit(core::Disconnect{server_node(static_cast<std::uint32_t>(s))});
   }
   shards_ = std::move(shards);  // Other shards mean new servers.
   tasks_.clear();
@@ -78,7 +78,7 @@ void Evaluator::take(NodeId from, const protocol::Welcome& welcome) {
   for (std::uint32_t s = 0; s < shards_.size(); ++s) {
     if (shards_[s].server != s)
       return stop(ExitCode::Bug, "the coordinator's shards are not in order");
-    out_.emit(Connect{server_node(s), shards_[s].address});
+    out_.emit(core::Connect{server_node(s), shards_[s].address});
   }
 }
 
@@ -138,11 +138,11 @@ void Evaluator::measure_next() {
   Task& task = tasks_.front();
   measuring_ = task.what;
   if (task.what.wants_weights) measuring_parameters_ = task.parameters;
-  out_.emit(Measure{task.what.number, std::move(task.parameters)});
+  out_.emit(core::Measure{task.what.number, std::move(task.parameters)});
   tasks_.pop_front();
 }
 
-void Evaluator::on(const Measured& measured) {
+void Evaluator::on(const core::Measured& measured) {
   if (!measuring_ || measuring_->number != measured.number) return;
   if (!measured.error.empty())
     return stop(ExitCode::Failed, cat("no evaluation: ", measured.error));
@@ -154,9 +154,9 @@ void Evaluator::on(const Measured& measured) {
   measure_next();
 }
 
-void Evaluator::on(const TimerFired& fired) {
-  if (fired.id != TimerId::Tick) return;
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kEvaluatorTick});
+void Evaluator::on(const core::TimerFired& fired) {
+  if (fired.id != core::TimerId::Tick) return;
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kEvaluatorTick});
   if (out_.now() - asked_ < options_.retry || !coordinator_up_) return;
   asked_ = out_.now();
   if (shards_.empty()) return join();
@@ -185,9 +185,9 @@ void Evaluator::take(NodeId from, const protocol::Finish& finish) {
   if (from == kCoordinator) stop(ExitCode::Ok, finish.why);
 }
 
-void Evaluator::on(const StopRequested& request) { stop(request.exit_code, request.why); }
+void Evaluator::on(const core::StopRequested& request) { stop(request.exit_code, request.why); }
 
-void Evaluator::on(const Received& received) {
+void Evaluator::on(const core::Received& received) {
   std::visit(
       [&](const auto& message) {
         using M = std::decay_t<decltype(message)>;
@@ -200,4 +200,4 @@ void Evaluator::on(const Received& received) {
       received.message);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

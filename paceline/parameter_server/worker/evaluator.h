@@ -8,7 +8,7 @@
 
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 struct EvaluatorOptions {
   std::string coordinator;       // The coordinator's address.
@@ -27,7 +27,8 @@ class Evaluator {
  public:
   explicit Evaluator(EvaluatorOptions options);
 
-  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+  core::Outputs step(Time now, const core::Input& input,
+                     core::Outputs outputs = {});  // Appends to `outputs`.
 
  private:
   struct Task {
@@ -40,13 +41,13 @@ class Evaluator {
     Payload payload;
   };
 
-  void on(const Started&);
-  void on(const Received& received);
-  void on(const PeerUp& up);
-  void on(const PeerDown& down);
-  void on(const TimerFired& fired);
-  void on(const Measured& measured);
-  void on(const StopRequested& stop);
+  void on(const core::Started&);
+  void on(const core::Received& received);
+  void on(const core::PeerUp& up);
+  void on(const core::PeerDown& down);
+  void on(const core::TimerFired& fired);
+  void on(const core::Measured& measured);
+  void on(const core::StopRequested& stop);
   template <typename Other>
   void on(const Other&) {}  // An evaluator ignores all other inputs.
 
@@ -63,7 +64,7 @@ class Evaluator {
   void stop(ExitCode exit_code, const std::string& why);
 
   EvaluatorOptions options_;
-  Outbox out_;
+  core::Outbox out_;
   bool stopped_ = false;
   bool coordinator_up_ = false;
   Time asked_{};
@@ -79,4 +80,4 @@ class Evaluator {
   std::vector<Payload> measuring_parameters_;  // Empty unless the request wants the weights.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,13 +6,13 @@
 
 #include "paceline/core/io.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Times a worker's pull. The shards may share the link or follow each other, so the time lasts from
 // the first byte of any shard to the last one.
 class PullTimer {
  public:
-  void add(Time now, const Received& shard) {
+  void add(Time now, const core::Received& shard) {
     if (shard.arrival == Duration::zero()) return;
     begin_ = std::min(begin_, now - shard.arrival);
     arrival_.bytes += size_of(shard.payload);
@@ -26,4 +26,4 @@ class PullTimer {
   protocol::Arrival arrival_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

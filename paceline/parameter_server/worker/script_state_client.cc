@@ -3,11 +3,11 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-ScriptStateClient::ScriptStateClient(Outbox& out, const ServerLinks& links, BufferPool& pool,
+ScriptStateClient::ScriptStateClient(core::Outbox& out, const ServerLinks& links, BufferPool& pool,
                                      std::uint64_t parameter_count)
-    : out_(out), links_(links), pool_(pool), max_bytes_(max_state_bytes(parameter_count)) {}
+    : out_(out), links_(links), pool_(pool), max_bytes_(core::max_state_bytes(parameter_count)) {}
 
 // ---- the first state ----
 
@@ -46,7 +46,7 @@ void ScriptStateClient::take(const protocol::Chunk& chunk, const Payload& payloa
 // A newer state replaces one that is still under way.
 void ScriptStateClient::give(const Payload& state) {
   out_.send(kCoordinator, protocol::ScriptState{++last_number_, size_of(state)});
-  sender_.emplace(kCoordinator, last_number_, std::vector{state}, kWindowBytes, out_);
+  sender_.emplace(kCoordinator, last_number_, std::vector{state}, core::kWindowBytes, out_);
 }
 
 void ScriptStateClient::take(const protocol::ChunksTaken& taken) {
@@ -87,10 +87,10 @@ void ScriptStateClient::take(std::uint32_t server, const protocol::ShardState& h
   shard = {{shard.state.count, payload}};
   const auto is_missing = [](const Shard& each) { return !each.state.values; };
   if (std::ranges::any_of(shards_, is_missing)) return;
-  news_.optimizer = Checkpoint{.scalars = head.scalars};
+  news_.optimizer = core::Checkpoint{.scalars = head.scalars};
   for (Shard& each : shards_)
     news_.optimizer->shards.push_back({each.state.count, std::exchange(each.state.values, {})});
   wants_optimizer_ = false;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

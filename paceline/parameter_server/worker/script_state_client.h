@@ -10,14 +10,14 @@
 
 // Under a policy, the state of a training lies in two places: the servers have the optimizer's, and
 // the script has the rest. A checkpoint needs both, whether the run or the script writes it.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // What a worker has for its script since the script last looked.
 struct ForScript {
   bool is_state_wanted = false;  // A checkpoint needs the script's state.
   Payload first_state;           // The state to load before the first step, or null.
   // The answer to FetchOptimizer. It has only shards and scalars.
-  std::optional<Checkpoint> optimizer = {};
+  std::optional<core::Checkpoint> optimizer = {};
 };
 
 // Exchanges the script's state with the coordinator (coordinator/script_states.h), and fetches the
@@ -28,7 +28,7 @@ struct ForScript {
 class ScriptStateClient {
  public:
   // `pool` outlives the client.
-  ScriptStateClient(Outbox& out, const ServerLinks& links, BufferPool& pool,
+  ScriptStateClient(core::Outbox& out, const ServerLinks& links, BufferPool& pool,
                     std::uint64_t parameter_count);
 
   ForScript take_news() { return std::exchange(news_, {}); }
@@ -53,11 +53,11 @@ class ScriptStateClient {
  private:
   enum class First : std::uint8_t { Unknown, Asked, Settled };
   struct Shard {
-    Checkpoint::Shard state;
+    core::Checkpoint::Shard state;
     std::uint64_t request = 0;  // Number of the request that is under way, or 0.
   };
 
-  Outbox& out_;
+  core::Outbox& out_;
   const ServerLinks& links_;
   BufferPool& pool_;
   std::uint64_t max_bytes_;
@@ -66,11 +66,11 @@ class ScriptStateClient {
 
   First first_ = First::Unknown;
   std::uint64_t first_request_ = 0;
-  std::optional<Receiver> receiver_;
-  std::optional<Sender> sender_;
+  std::optional<core::Receiver> receiver_;
+  std::optional<core::Sender> sender_;
 
   bool wants_optimizer_ = false;
   std::vector<Shard> shards_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

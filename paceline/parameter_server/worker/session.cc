@@ -2,7 +2,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 std::optional<SessionState> next_state(SessionState state, SessionEvent event) {
   using enum SessionState;
@@ -42,4 +42,4 @@ bool Session::is_ready() const {
          state_ == SessionState::Rejoining;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

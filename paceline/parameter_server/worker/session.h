@@ -6,7 +6,7 @@
 
 #include "paceline/base/time.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Where a worker stands with its coordinator. From Preparing to Rejoining it has an incarnation.
 enum class SessionState : std::uint8_t {
@@ -79,4 +79,4 @@ class Backoff {
   Time since_{};
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

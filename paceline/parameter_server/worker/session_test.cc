@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace session_test {
 
 TEST(Session, KeepsItsRoundsThroughALostLinkOnlyIfItWasTraining) {
@@ -19,4 +19,4 @@ TEST(Session, KeepsItsRoundsThroughALostLinkOnlyIfItWasTraining) {
 }
 
 }  // namespace session_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,11 +5,11 @@
 
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-void ServerLinks::connect(std::span<const protocol::Shard> shards, Outbox& out) {
+void ServerLinks::connect(std::span<const protocol::Shard> shards, core::Outbox& out) {
   for (std::size_t s = shards.size(); s < links_.size(); ++s) {
-    out.emit(Disconnect{server_node(static_cast<std::uint32_t>(s))});
+    out.emit(core::Disconnect{server_node(static_cast<std::uint32_t>(s))});
   }
   links_.resize(shards.size());
   for (std::uint32_t s = 0; s < size(); ++s) {
@@ -17,7 +17,7 @@ void ServerLinks::connect(std::span<const protocol::Shard> shards, Outbox& out) 
     // A link follows its server to another host, so it may be up although the address is new.
     const bool stays = links_[s].is_up && links_[s].address == address;
     links_[s] = {address, links_[s].is_up, out.now()};
-    if (!stays) out.emit(Connect{server_node(s), address});
+    if (!stays) out.emit(core::Connect{server_node(s), address});
   }
 }
 
@@ -48,7 +48,7 @@ Status check_shards(std::span<const protocol::Shard> shards, std::span<const Ten
   return fail(Code::InvalidArgument, "the coordinator's shards do not fit the model");
 }
 
-ShardClient::ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
+ShardClient::ShardClient(core::Outbox& out, ServerLinks& links, Incarnation incarnation,
                          std::span<const protocol::Shard> shards, std::span<const Tensor> tensors)
     : out_(out), links_(links), incarnation_(incarnation) {
   shards_.reserve(shards.size());
@@ -64,7 +64,7 @@ void ShardClient::initialise(std::size_t vectors, const std::vector<float>& scal
   if (std::ranges::any_of(shards_, is_sending)) return;
   if (std::ranges::all_of(shards_, &Shard::is_initialised)) return;
   scalars_ = scalars;
-  MakeInitial initial;
+  core::MakeInitial initial;
   HeapPool pool;
   for (Shard& shard : shards_) {
     shard.initial =
@@ -106,7 +106,7 @@ bool ShardClient::has_parameters() const {
   return std::ranges::all_of(shards_, [](const Shard& shard) { return !!shard.parameters; });
 }
 
-void ShardClient::move_parameters_to(Compute& compute) {
+void ShardClient::move_parameters_to(core::Compute& compute) {
   compute.parameters.reserve(shards_.size());
   compute.heads.reserve(shards_.size());
   for (Shard& shard : shards_) {
@@ -121,7 +121,7 @@ void ShardClient::forget_parameters() {
 
 // ---- the last push ----
 
-void ShardClient::push(protocol::Push head, std::vector<PushPart> parts) {
+void ShardClient::push(protocol::Push head, std::vector<core::PushPart> parts) {
   push_ = std::move(head);
   parts.resize(shards_.size());
   plain_bytes_ = 0;
@@ -134,7 +134,7 @@ void ShardClient::push(protocol::Push head, std::vector<PushPart> parts) {
 
 void ShardClient::send_push(std::uint32_t server) {
   if (!links_[server].is_up) return;  // The worker asks about it when the link is back.
-  const PushPart& part = *shards_[server].part;
+  const core::PushPart& part = *shards_[server].part;
   protocol::Push head = push_;
   head.mixing = part.mixing;
   head.compression = part.compression;
@@ -159,16 +159,16 @@ void ShardClient::take(std::uint32_t server, const protocol::Extend& question) {
   shards_[server].question = question;
 }
 
-std::optional<ComputeMore> ShardClient::next_question() {
+std::optional<core::ComputeMore> ShardClient::next_question() {
   for (std::uint32_t s = 0; s < shards_.size(); ++s) {
     std::optional<protocol::Extend>& question = shards_[s].question;
     if (!question || !is_last_push(question->push)) continue;
-    return ComputeMore{s, *std::exchange(question, std::nullopt)};
+    return core::ComputeMore{s, *std::exchange(question, std::nullopt)};
   }
   return std::nullopt;
 }
 
-void ShardClient::answer(const MoreComputed& computed) {
+void ShardClient::answer(const core::MoreComputed& computed) {
   pushed_bytes_ += size_of(computed.payload);
   out_.send(server_node(computed.server), computed.answer, computed.payload);
 }
@@ -206,4 +206,4 @@ void ShardClient::report_traffic(protocol::Progress& progress) {
     progress.ranks.insert(progress.ranks.end(), shard.head.ranks.begin(), shard.head.ranks.end());
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

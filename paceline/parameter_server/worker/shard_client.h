@@ -12,7 +12,7 @@
 // A broken link loses messages, so the worker must repeat them. But a push is as large as a shard.
 // Repeating it after a timeout would fill a slow link with copies. So the worker first sends a
 // small question. A link keeps its order, so the answer shows whether the payload was lost (ADR 2).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A worker's links to the servers. They outlive its incarnations.
 class ServerLinks {
@@ -24,7 +24,7 @@ class ServerLinks {
   };
 
   // Connects to the servers of these shards, and keeps the links that it has already.
-  void connect(std::span<const protocol::Shard> shards, Outbox& out);
+  void connect(std::span<const protocol::Shard> shards, core::Outbox& out);
   // False: the node is none of the servers, or nothing has changed for a link that was down.
   bool set(NodeId node, bool is_up, Time now);
   void forgive(Time now);  // The time until now does not count against a link.
@@ -50,7 +50,7 @@ Status check_shards(std::span<const protocol::Shard> shards, std::span<const Ten
 //   (2) a large payload is sent again only when it is known to be lost.
 class ShardClient {
  public:
-  ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
+  ShardClient(core::Outbox& out, ServerLinks& links, Incarnation incarnation,
               std::span<const protocol::Shard> shards, std::span<const Tensor> tensors);
   bool has(NodeId node) const { return node.role == Role::Server && node.index < shards_.size(); }
 
@@ -66,11 +66,11 @@ class ShardClient {
   bool take(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
   bool has_parameters() const;
   bool has_parameters(std::uint32_t server) const { return !!shards_[server].parameters; }
-  void move_parameters_to(Compute& compute);
+  void move_parameters_to(core::Compute& compute);
   void forget_parameters();
 
   // ---- the last push
-  void push(protocol::Push head, std::vector<PushPart> parts);
+  void push(protocol::Push head, std::vector<core::PushPart> parts);
   bool is_last_push(const PushId& push) const { return push == push_.push; }
   bool lacks(std::uint32_t server, const PushId& push) const;
   void send_push(std::uint32_t server);
@@ -79,8 +79,8 @@ class ShardClient {
   bool holds_push() const;
   // A server may want more of a push that is not made yet. Then its question waits.
   void take(std::uint32_t server, const protocol::Extend& question);
-  std::optional<ComputeMore> next_question();  // The caller adds the encoder.
-  void answer(const MoreComputed& computed);
+  std::optional<core::ComputeMore> next_question();  // The caller adds the encoder.
+  void answer(const core::MoreComputed& computed);
 
   // ---- repetition. awaited: the worker waits for the parameters of that step.
   void ask_again(std::uint32_t server, bool is_link_new, std::optional<Step> awaited);
@@ -97,13 +97,13 @@ class ShardClient {
     bool is_initialised = false;  // The server has said so, over its present link.
     Payload parameters{};         // null: they are missing
     protocol::Parameters head{};
-    std::uint64_t ping = 0;          // the number of the last one
-    std::optional<PushPart> part{};  // null: the server has the last push
+    std::uint64_t ping = 0;                // the number of the last one
+    std::optional<core::PushPart> part{};  // null: the server has the last push
     std::optional<protocol::Extend> question{};
   };
   void send_lost(std::uint32_t server, std::optional<Step> awaited);
 
-  Outbox& out_;
+  core::Outbox& out_;
   ServerLinks& links_;
   Incarnation incarnation_;
   std::vector<Shard> shards_;
@@ -113,4 +113,4 @@ class ShardClient {
   std::uint64_t plain_bytes_ = 0;  // Size of the last push in plain float32.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,7 +2,7 @@
 
 #include "paceline/parameter_server/sample_stream.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 void StepRunner::take(const protocol::Lease& lease) {
   // A lease may overtake the cancellation of the step before it.
@@ -19,7 +19,7 @@ void StepRunner::take(const protocol::Lease& lease) {
   is_in_flight_ = false;
 }
 
-std::optional<Compute> StepRunner::begin() {
+std::optional<core::Compute> StepRunner::begin() {
   const auto leased = leased_.find(next_step_);
   if (leased == leased_.end()) return std::nullopt;
   const Terms terms = leased->second;
@@ -32,7 +32,7 @@ std::optional<Compute> StepRunner::begin() {
   last_count_ = range.count;
   coding_ = terms.coding;
   is_in_flight_ = true;
-  return Compute{
+  return core::Compute{
       .step = next_step_++, .begin = range.begin, .count = range.count, .batch = terms.batch};
 }
 
@@ -61,4 +61,4 @@ protocol::InFlight StepRunner::in_flight() const {
   return {incarnation_, next_step_ - 1, stream_};
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

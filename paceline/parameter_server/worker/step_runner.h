@@ -6,7 +6,7 @@
 
 #include "paceline/core/io.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Walks one incarnation of a worker through its steps, and says what to compute next. Leases may be
 // lost, repeated or late.
@@ -18,7 +18,7 @@ class StepRunner {
 
   void take(const protocol::Lease& lease);
   // Begins next_step(). Null: its lease is missing. The caller adds the encoder and the parameters.
-  std::optional<Compute> begin();
+  std::optional<core::Compute> begin();
   // Returns Lease::coding of the step that began last.
   const std::optional<protocol::Coding>& coding() const { return coding_; }
   enum class Cancelled : std::uint8_t { Nothing, NextStep, LastStep };
@@ -55,4 +55,4 @@ class StepRunner {
   std::uint64_t used_ = 0;         // Index of the first sample of the next step.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

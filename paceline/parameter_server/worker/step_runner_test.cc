@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace step_runner_test {
 
 TEST(StepRunner, EachStepNeedsItsLease) {
@@ -24,4 +24,4 @@ TEST(StepRunner, SkipsWhatTheRunHasTakenBackWhateverComesLate) {
 }
 
 }  // namespace step_runner_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

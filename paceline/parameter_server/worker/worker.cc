@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kWorkerTick = std::chrono::milliseconds(500);
@@ -16,21 +16,21 @@ constexpr Duration kDrainDeadline = std::chrono::seconds(60);
 
 Worker::Worker(WorkerOptions options, BufferPool& pool)
     : backoff_(options.retry, options.retry_max),
-      slot_(options.step_floor, BatchSplit::of(options.trainer.start)),
+      slot_(options.step_floor, core::BatchSplit::of(options.trainer.start)),
       options_(std::move(options)),
       pool_(pool),
       cached_(tables_, options_.trainer.tensors, options_.trainer.dataset_size,
               options_.trainer.inputs,
-              facts_of(options_.trainer.profile, options_.trainer.untrained)) {}
+              core::facts_of(options_.trainer.profile, options_.trainer.untrained)) {}
 
-Outputs Worker::step(Time now, const Input& input, Outputs outputs) {
+core::Outputs Worker::step(Time now, const core::Input& input, core::Outputs outputs) {
   if (session_.state() == SessionState::Stopped) return outputs;
   out_.begin(now, outputs);
   std::visit([this](const auto& what) { on(what); }, input);
   return outputs;
 }
 
-void Worker::on(const Received& received) {
+void Worker::on(const core::Received& received) {
   const NodeId from = received.from;
   const Payload& payload = received.payload;
   const bool is_coordinator = from == kCoordinator;
@@ -61,13 +61,13 @@ void Worker::on(const Received& received) {
 
 // ---- into the run ----
 
-void Worker::on(const Started&) {
+void Worker::on(const core::Started&) {
   ticked_ = out_.now();
-  out_.emit(Connect{kCoordinator, options_.coordinator});
-  out_.emit(SetTimer{TimerId::Tick, out_.now() + kWorkerTick});
+  out_.emit(core::Connect{kCoordinator, options_.coordinator});
+  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kWorkerTick});
 }
 
-void Worker::on(const PeerUp& up) {
+void Worker::on(const core::PeerUp& up) {
   if (up.node == kCoordinator) {
     session_.hear(out_.now());
     change_link(SessionEvent::LinkUp);
@@ -79,15 +79,15 @@ void Worker::on(const PeerUp& up) {
   say_ready_if_prepared();
 }
 
-void Worker::on(const PeerDown& down) {
+void Worker::on(const core::PeerDown& down) {
   if (down.node == kCoordinator) {
-    out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
+    out_.log(core::Level::Warning, cat("lost the coordinator: ", down.why));
     return change_link(SessionEvent::LinkDown);
   }
   if (!links_.set(down.node, false, out_.now())) return;
   collector_.abandon();
   if (stay_) stay_->shards.link_lost(down.node.index);  // Another process may take its place.
-  out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why));
+  out_.log(core::Level::Warning, cat("lost ", to_string(down.node), ": ", down.why));
 }
 
 // The next link may lead to another coordinator. Only a step that has begun may outlast that.
@@ -192,7 +192,7 @@ void Worker::from_coordinator(const protocol::Expelled& expelled) {
   if (expelled.incarnation == 0) return fail(ExitCode::Failed, "the run has refused it");
   if (!is_current(expelled.incarnation)) return;
   // The push may have been a loss spike. If it was not, the coordinator raises an alert.
-  out_.log(expelled.is_quarantined ? Level::Info : Level::Warning,
+  out_.log(expelled.is_quarantined ? core::Level::Info : core::Level::Warning,
            cat("out of the run: ", expelled.why, "; joining again"));
   abandon();
   join();
@@ -224,13 +224,13 @@ void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
 // The compute thread first answers the servers, and then begins the next step.
 void Worker::compute_next() {
   if (!stay_ || !slot_.is_free()) return;
-  if (std::optional<ComputeMore> more = stay_->shards.next_question()) {
+  if (std::optional<core::ComputeMore> more = stay_->shards.next_question()) {
     more->encoder = stay_->encoder;
     slot_.begin_task();
     return out_.emit(std::move(*more));
   }
   if (leaving_ || !stay_->shards.has_parameters()) return;
-  std::optional<Compute> compute = stay_->steps.begin();
+  std::optional<core::Compute> compute = stay_->steps.begin();
   if (!compute) return;
   if (const Status ok = follow_code(); !ok) return fail(ExitCode::Bug, to_string(ok.error()));
   compute->encoder = stay_->encoder;
@@ -255,21 +255,21 @@ Status Worker::follow_code() {
   return {};
 }
 
-void Worker::on(const GradientComputed& computed) {
+void Worker::on(const core::GradientComputed& computed) {
   if (!slot_.end_task()) {
     compute_next();
     return ask_for_samples();
   }
   if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
   const Time floor = slot_.hold(computed);
-  if (out_.now() < floor) return out_.emit(SetTimer{TimerId::StepFloor, floor});
+  if (out_.now() < floor) return out_.emit(core::SetTimer{core::TimerId::StepFloor, floor});
   finish_batch();
 }
 
 void Worker::finish_batch() {
-  std::optional<GradientComputed> finished = slot_.release(out_.now());
+  std::optional<core::GradientComputed> finished = slot_.release(out_.now());
   if (!finished) return;
-  GradientComputed& computed = *finished;
+  core::GradientComputed& computed = *finished;
   const bool has_failed = !computed.problem.empty();
   backoff_.reset(out_.now());
   while (stay_->sent_findings < computed.findings.size())
@@ -283,7 +283,8 @@ void Worker::finish_batch() {
                       .reduction = computed.reduction},
                      std::move(computed.parts));
   if (has_failed) {
-    out_.log(Level::Warning, cat("step ", computed.step, " has no gradient: ", computed.problem));
+    out_.log(core::Level::Warning,
+             cat("step ", computed.step, " has no gradient: ", computed.problem));
   }
   if (computed.loss || has_failed) {
     protocol::Progress progress{
@@ -308,13 +309,13 @@ void Worker::from_coordinator(const protocol::Dropped& dropped) {
   if (!is_current(dropped.push.incarnation)) return;
   if (stay_->shards.is_last_push(dropped.push)) stay_->shards.forget_push();
   if (!dropped.cancelled) {
-    return out_.log(Level::Info, cat("not applied: the push of ", to_string(dropped.push)));
+    return out_.log(core::Level::Info, cat("not applied: the push of ", to_string(dropped.push)));
   }
-  out_.log(Level::Debug, cat("cancelled: step ", dropped.push.step));
+  out_.log(core::Level::Debug, cat("cancelled: step ", dropped.push.step));
   const StepRunner::Cancelled cancelled = stay_->steps.cancel(dropped.push.step);
   if (cancelled == StepRunner::Cancelled::NextStep) stay_->shards.forget_parameters();
   if (cancelled == StepRunner::Cancelled::LastStep) {
-    if (slot_.is_busy()) out_.emit(Cancel{dropped.push.step});
+    if (slot_.is_busy()) out_.emit(core::Cancel{dropped.push.step});
     slot_.disown();
   }
   backoff_.reset(out_.now());
@@ -349,7 +350,7 @@ void Worker::from_server(std::uint32_t server, const protocol::Extend& question)
   compute_next();
 }
 
-void Worker::on(const MoreComputed& computed) {
+void Worker::on(const core::MoreComputed& computed) {
   const bool is_wanted = slot_.end_task();
   if (is_wanted) {
     if (!computed.error.empty())
@@ -365,16 +366,17 @@ void Worker::on(const MoreComputed& computed) {
 
 // ---- what is unanswered ----
 
-void Worker::on(const TimerFired& fired) {
-  if (fired.id == TimerId::StepFloor) return finish_batch();
+void Worker::on(const core::TimerFired& fired) {
+  if (fired.id == core::TimerId::StepFloor) return finish_batch();
   tick();
 }
 
 void Worker::tick() {
   const Time now = out_.now();
-  out_.emit(SetTimer{TimerId::Tick, now + kWorkerTick});
-  const bool was_frozen = now - std::exchange(ticked_, now) > kFrozen;
-  if (was_frozen || !session_.is_welcome() || now - session_.heard() > kFrozen) links_.forgive(now);
+  out_.emit(core::SetTimer{core::TimerId::Tick, now + kWorkerTick});
+  const bool was_frozen = now - std::exchange(ticked_, now) > core::kFrozen;
+  if (was_frozen || !session_.is_welcome() || now - session_.heard() > core::kFrozen)
+    links_.forgive(now);
   step_aside_if_cut_off();
   leave_if_drained();
   if (session_.is_ready()) script_.ask_servers();
@@ -389,9 +391,9 @@ void Worker::tick() {
 void Worker::step_aside_if_cut_off() {
   for (std::uint32_t s = 0; stay_ && s < links_.size(); ++s) {
     if (links_[s].is_up || out_.now() - links_[s].since <= options_.give_up) continue;
-    out_.log(Level::Warning, cat("cannot reach ", to_string(server_node(s)), " for ",
-                                 fixed(to_seconds(out_.now() - links_[s].since), 0),
-                                 " s; the run goes on without this worker until it can"));
+    out_.log(core::Level::Warning, cat("cannot reach ", to_string(server_node(s)), " for ",
+                                       fixed(to_seconds(out_.now() - links_[s].since), 0),
+                                       " s; the run goes on without this worker until it can"));
     out_.send(kCoordinator, protocol::Goodbye{});
     abandon();
     return join();
@@ -424,7 +426,7 @@ void Worker::ask_for_samples() {
 
 // ---- the script ----
 
-void Worker::on(const FromScript& said) {
+void Worker::on(const core::FromScript& said) {
   if (std::holds_alternative<protocol::FetchOptimizer>(said.message)) {
     script_.fetch_optimizer();
     if (session_.is_ready()) script_.ask_servers();
@@ -459,13 +461,13 @@ void Worker::from_coordinator(const protocol::FetchWeights& wanted) {
 }
 
 // The driver finishes the write before the process ends.
-void Worker::save(std::optional<Checkpoint> checkpoint) {
-  if (checkpoint) out_.emit(Save{Save::When::Running, std::move(*checkpoint)});
+void Worker::save(std::optional<core::Checkpoint> checkpoint) {
+  if (checkpoint) out_.emit(core::Save{core::Save::When::Running, std::move(*checkpoint)});
 }
 
 // The weights come first, because a server may never answer.
-void Worker::on(const SaveNow&) {
-  std::optional<Checkpoint> weights = cached_.checkpoint();
+void Worker::on(const core::SaveNow&) {
+  std::optional<core::Checkpoint> weights = cached_.checkpoint();
   if (!weights) return;
   save(weights);
   if (collector_.is_open()) return;
@@ -477,7 +479,7 @@ void Worker::on(const SaveNow&) {
 
 void Worker::from_coordinator(const protocol::Finish& finish) { stop(ExitCode::Ok, finish.why); }
 
-void Worker::on(const StopRequested& request) {
+void Worker::on(const core::StopRequested& request) {
   if (request.saves_cache) save(cached_.checkpoint());
   leaving_ = {request, out_.now()};
   leave_if_drained();
@@ -493,7 +495,7 @@ void Worker::leave_if_drained() {
 }
 
 void Worker::leave(bool has_pushed) {
-  const StopRequested request = std::exchange(leaving_, std::nullopt)->stop;
+  const core::StopRequested request = std::exchange(leaving_, std::nullopt)->stop;
   if (session_.is_linked()) out_.send(kCoordinator, protocol::Goodbye{has_pushed});
   stop(request.exit_code, request.why);
 }
@@ -506,7 +508,7 @@ void Worker::fail(ExitCode exit_code, const std::string& why) {
 void Worker::stop(ExitCode exit_code, const std::string& why) {
   session_.apply(SessionEvent::Stop);
   leaving_.reset();
-  out_.emit(Stop{exit_code, why});
+  out_.emit(core::Stop{exit_code, why});
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

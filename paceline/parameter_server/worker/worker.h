@@ -24,7 +24,7 @@
 // order, or not at all. The worker collects them, and hands the step to a compute thread. If it
 // computed the step itself, it could answer no ping meanwhile, and a slow worker would seem dead.
 // It knows no policy: a worker that must wait simply gets no parameters.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 struct WorkerOptions {
   WorkerId id;
@@ -61,7 +61,8 @@ class Worker {
   Worker(WorkerOptions options, BufferPool& pool);
   Worker(const Worker&) = delete;  // Its parts refer to each other.
 
-  Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
+  core::Outputs step(Time now, const core::Input& input,
+                     core::Outputs outputs = {});  // Appends to `outputs`.
 
   // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
   protocol::Lease samples() const { return stay_ ? stay_->steps.samples() : protocol::Lease{}; }
@@ -81,20 +82,20 @@ class Worker {
     std::uint32_t gradients = 1;  // Of the step that began last.
   };
   struct Leaving {
-    StopRequested stop;
+    core::StopRequested stop;
     Time since{};
   };
 
-  void on(const Started&);
-  void on(const Received& received);
-  void on(const PeerUp& up);
-  void on(const PeerDown& down);
-  void on(const TimerFired& fired);
-  void on(const GradientComputed& computed);
-  void on(const MoreComputed& computed);
-  void on(const FromScript& said);
-  void on(const StopRequested& stop);
-  void on(const SaveNow&);
+  void on(const core::Started&);
+  void on(const core::Received& received);
+  void on(const core::PeerUp& up);
+  void on(const core::PeerDown& down);
+  void on(const core::TimerFired& fired);
+  void on(const core::GradientComputed& computed);
+  void on(const core::MoreComputed& computed);
+  void on(const core::FromScript& said);
+  void on(const core::StopRequested& stop);
+  void on(const core::SaveNow&);
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
 
@@ -136,13 +137,13 @@ class Worker {
   void step_aside_if_cut_off();
   void ask_servers_again();
   void ask_for_samples();
-  void save(std::optional<Checkpoint> checkpoint);
+  void save(std::optional<core::Checkpoint> checkpoint);
   void leave_if_drained();
   void leave(bool has_pushed);
   void fail(ExitCode exit_code, const std::string& why);
   void stop(ExitCode exit_code, const std::string& why);
 
-  Outbox out_;
+  core::Outbox out_;
   Session session_;
   Backoff backoff_;
   Time ticked_{};
@@ -158,4 +159,4 @@ class Worker {
   ScriptStateClient script_{out_, links_, pool_, options_.trainer.parameter_count()};
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,10 +3,10 @@
 #include "paceline/parameter_server/push/codes.h"
 #include "tests/fixtures/core/testing.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace worker_test {
 
-using namespace testing;
+using namespace core::testing;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 using ::testing::IsEmpty;
@@ -18,57 +18,58 @@ class WorkerTest : public ::testing::Test {
   WorkerTest() { make(options()); }
   void make(const WorkerOptions& options) {
     worker_.emplace(options, pool_);
-    step(Started{});
-    joined_ = step(PeerUp{kCoordinator});
+    step(core::Started{});
+    joined_ = step(core::PeerUp{kCoordinator});
   }
   static WorkerOptions options() {
     return {.coordinator = "c",
             .process_id = 9,
             .trainer = {.tensors = {{"w", {2}}}, .dataset_size = 10}};
   }
-  Outputs step(const Input& input) { return worker_->step(now_, input); }
-  Outputs welcome(Incarnation incarnation, bool initialise = false, std::uint64_t attempt = 1) {
+  core::Outputs step(const core::Input& input) { return worker_->step(now_, input); }
+  core::Outputs welcome(Incarnation incarnation, bool initialise = false,
+                        std::uint64_t attempt = 1) {
     return step(from(kCoordinator, protocol::Welcome{.attempt = attempt,
                                                      .incarnation = incarnation,
                                                      .shards = {{0, "s0", 0, 1}, {1, "s1", 1, 1}},
                                                      .initialise = initialise}));
   }
-  Outputs servers_up() {
-    step(PeerUp{server_node(0)});
-    return step(PeerUp{server_node(1)});
+  core::Outputs servers_up() {
+    step(core::PeerUp{server_node(0)});
+    return step(core::PeerUp{server_node(1)});
   }
-  Outputs lease(Step s, Incarnation incarnation = 1) {
+  core::Outputs lease(Step s, Incarnation incarnation = 1) {
     return step(from(kCoordinator, protocol::Lease{incarnation, s, 8, 1, {8 * s, {{8 * s, 8}}}}));
   }
-  Outputs parameters(std::uint32_t server, Step s, Incarnation incarnation = 1) {
+  core::Outputs parameters(std::uint32_t server, Step s, Incarnation incarnation = 1) {
     return step(
         from(server_node(server), protocol::Parameters{incarnation, s, s}, payload_of({1})));
   }
-  Outputs begin(Step s, Incarnation incarnation = 1) {
+  core::Outputs begin(Step s, Incarnation incarnation = 1) {
     lease(s, incarnation);
     parameters(0, s, incarnation);
     return parameters(1, s, incarnation);
   }
   // Up to the gradient of step 0 asked for.
-  Outputs computing() {
+  core::Outputs computing() {
     welcome(1);
     servers_up();
     return begin(0);
   }
-  Outputs computed(Step s) {
-    return step(GradientComputed{
+  core::Outputs computed(Step s) {
+    return step(core::GradientComputed{
         .step = s, .loss = 2, .samples = 8, .parts = {{payload_of({1})}, {payload_of({2})}}});
   }
-  Outputs tick(Duration after = seconds(2)) {
+  core::Outputs tick(Duration after = seconds(2)) {
     now_ += after;
     step(from(kCoordinator, protocol::Ping{}));
-    return step(TimerFired{TimerId::Tick});
+    return step(core::TimerFired{core::TimerId::Tick});
   }
 
   HeapPool pool_;
   std::optional<Worker> worker_;
   Time now_{};
-  Outputs joined_;
+  core::Outputs joined_;
 };
 
 // ---- into the run, and out ----
@@ -76,21 +77,22 @@ class WorkerTest : public ::testing::Test {
 TEST_F(WorkerTest, JoinsConnectsAndIsReadyWhenAllServersAreThere) {
   EXPECT_THAT(sent<protocol::Join>(joined_),
               ElementsAre(protocol::Join{9, 1, 2, 10, {{"w", {2}}}}));
-  EXPECT_THAT(all_of<Connect>(welcome(1)), SizeIs(2));
-  EXPECT_THAT(sent<protocol::Ready>(step(PeerUp{server_node(0)})), IsEmpty());
-  EXPECT_THAT(sent<protocol::Ready>(step(PeerUp{server_node(1)})), ElementsAre(protocol::Ready{1}));
+  EXPECT_THAT(all_of<core::Connect>(welcome(1)), SizeIs(2));
+  EXPECT_THAT(sent<protocol::Ready>(step(core::PeerUp{server_node(0)})), IsEmpty());
+  EXPECT_THAT(sent<protocol::Ready>(step(core::PeerUp{server_node(1)})),
+              ElementsAre(protocol::Ready{1}));
 }
 
 TEST_F(WorkerTest, AskedToInitialiseItDoesSoEvenIfItIsReady) {
   welcome(1);
   EXPECT_THAT(sent<protocol::Ready>(servers_up()), SizeIs(1));
-  const Outputs outputs = welcome(1, true);
-  EXPECT_THAT(all_of<MakeInitial>(outputs), SizeIs(1));
+  const core::Outputs outputs = welcome(1, true);
+  EXPECT_THAT(all_of<core::MakeInitial>(outputs), SizeIs(1));
   EXPECT_THAT(receivers<protocol::Initialise>(outputs), SizeIs(2));
-  EXPECT_THAT(all_of<MakeInitial>(welcome(1, true)), IsEmpty()) << "it is on its way";
+  EXPECT_THAT(all_of<core::MakeInitial>(welcome(1, true)), IsEmpty()) << "it is on its way";
   step(from(server_node(0), protocol::Initialised{}));
   step(from(server_node(1), protocol::Initialised{}));
-  EXPECT_THAT(all_of<MakeInitial>(welcome(1, true)), IsEmpty()) << "it is done";
+  EXPECT_THAT(all_of<core::MakeInitial>(welcome(1, true)), IsEmpty()) << "it is done";
 }
 
 TEST_F(WorkerTest, ReadyOnlyWhenItsFirstParametersAreAcknowledged) {
@@ -111,7 +113,8 @@ TEST_F(WorkerTest, ReadyOnlyWhenItHasTheScriptsState) {
   const std::uint64_t number = request.at(0).number;
   EXPECT_THAT(sent<protocol::Ready>(servers_up()), IsEmpty());
   step(from(kCoordinator, protocol::ScriptState{number, sizeof(float)}));
-  const Outputs complete = step(from(kCoordinator, protocol::Chunk{number, 0}, payload_of({5})));
+  const core::Outputs complete =
+      step(from(kCoordinator, protocol::Chunk{number, 0}, payload_of({5})));
   EXPECT_THAT(sent<protocol::Ready>(complete), SizeIs(1));
   EXPECT_THAT(floats(worker_->take_for_script().first_state), ElementsAre(5));
 }
@@ -121,11 +124,12 @@ TEST_F(WorkerTest, AsksForTheOptimizersStateAgainOnlyOnANewLink) {
   const auto answer = [&](std::uint32_t server, const protocol::FetchOptimizer& request) {
     step(from(server_node(server), protocol::ShardState{request.number}, payload_of({1, 2})));
   };
-  const auto first = sent<protocol::FetchOptimizer>(step(FromScript{protocol::FetchOptimizer{}}));
+  const auto first =
+      sent<protocol::FetchOptimizer>(step(core::FromScript{protocol::FetchOptimizer{}}));
   answer(0, first.at(0));
   EXPECT_THAT(sent<protocol::FetchOptimizer>(tick()), IsEmpty());
-  step(PeerDown{server_node(1)});
-  step(PeerUp{server_node(1)});
+  step(core::PeerDown{server_node(1)});
+  step(core::PeerUp{server_node(1)});
   const auto again = sent<protocol::FetchOptimizer>(tick());
   ASSERT_THAT(again, SizeIs(1));
   EXPECT_FALSE(worker_->take_for_script().optimizer);
@@ -138,25 +142,25 @@ TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
   computing();
   computed(0);
   lease(1);
-  const Outputs again = step(from(kCoordinator, protocol::Expelled{1, "silence"}));
+  const core::Outputs again = step(from(kCoordinator, protocol::Expelled{1, "silence"}));
   EXPECT_THAT(sent<protocol::Join>(again), ElementsAre(protocol::Join{9, 2, 2, 10, {{"w", {2}}}}));
   welcome(4, false, 2);
   EXPECT_THAT(step(from(kCoordinator, protocol::Expelled{1, "late"})), IsEmpty());
   EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty());
   EXPECT_THAT(step(from(server_node(0), protocol::PushMissing{{{0}, 1, 0}})), IsEmpty());
-  EXPECT_THAT(all_of<Compute>(begin(0, 1)), IsEmpty());
-  EXPECT_THAT(all_of<Compute>(begin(0, 4)), SizeIs(1));
+  EXPECT_THAT(all_of<core::Compute>(begin(0, 1)), IsEmpty());
+  EXPECT_THAT(all_of<core::Compute>(begin(0, 4)), SizeIs(1));
 }
 
 TEST_F(WorkerTest, ANewIncarnationWaitsForTheGradientThatIsStillBeingComputed) {
   computing();
-  step(PeerDown{kCoordinator, "reset"});
-  step(PeerUp{kCoordinator});
+  step(core::PeerDown{kCoordinator, "reset"});
+  step(core::PeerUp{kCoordinator});
   welcome(4, false, 2);
-  EXPECT_THAT(all_of<Compute>(begin(0, 4)), IsEmpty());
-  const Outputs after = computed(0);
+  EXPECT_THAT(all_of<core::Compute>(begin(0, 4)), IsEmpty());
+  const core::Outputs after = computed(0);
   EXPECT_THAT(sent<protocol::Push>(after), IsEmpty());
-  EXPECT_THAT(all_of<Compute>(after), SizeIs(1));
+  EXPECT_THAT(all_of<core::Compute>(after), SizeIs(1));
 }
 
 TEST_F(WorkerTest, EndsWithTheRightCodeAndOnlyWhenTheCoordinatorSaysSo) {
@@ -175,24 +179,24 @@ TEST_F(WorkerTest, EndsWithTheRightCodeAndOnlyWhenTheCoordinatorSaysSo) {
 TEST_F(WorkerTest, BeginsWhenLeaseAndAllShardsAreThereInAnyOrder) {
   welcome(1);
   servers_up();
-  EXPECT_THAT(all_of<Compute>(parameters(1, 0)), IsEmpty());
-  EXPECT_THAT(all_of<Compute>(lease(0)), IsEmpty());
-  const auto computes = all_of<Compute>(parameters(0, 0));
+  EXPECT_THAT(all_of<core::Compute>(parameters(1, 0)), IsEmpty());
+  EXPECT_THAT(all_of<core::Compute>(lease(0)), IsEmpty());
+  const auto computes = all_of<core::Compute>(parameters(0, 0));
   ASSERT_THAT(computes, SizeIs(1));
   EXPECT_EQ(computes[0].count, 8U);
   EXPECT_THAT(computes[0].parameters, SizeIs(2));
-  EXPECT_THAT(all_of<Compute>(begin(0)), IsEmpty()) << "repeated";
+  EXPECT_THAT(all_of<core::Compute>(begin(0)), IsEmpty()) << "repeated";
   computed(0);
   parameters(0, 1);
   parameters(1, 1);
-  const auto next = all_of<Compute>(lease(1));
+  const auto next = all_of<core::Compute>(lease(1));
   ASSERT_THAT(next, SizeIs(1));
   EXPECT_EQ(next[0].heads[0].version, 1U) << "not the repeated ones";
 }
 
 TEST_F(WorkerTest, KeepsAPushUntilTheParametersOfTheNextStepAreThere) {
   computing();
-  const Outputs pushed = computed(0);
+  const core::Outputs pushed = computed(0);
   const PushId push{{0}, 1, 0};
   EXPECT_THAT(sent<protocol::Push>(pushed),
               ElementsAre(protocol::Push{push, 8}, protocol::Push{push, 8}));
@@ -222,7 +226,7 @@ TEST_F(WorkerTest, PollsNoServerWhileThePolicyHoldsItBack) {
   computed(0);
   for (const std::uint32_t s : {0U, 1U}) step(from(server_node(s), protocol::PushAck{{{0}, 1, 0}}));
   for (int i = 0; i < 10; ++i) {
-    for (const Send& send : all_of<Send>(tick())) EXPECT_EQ(send.to, kCoordinator);
+    for (const core::Send& send : all_of<core::Send>(tick())) EXPECT_EQ(send.to, kCoordinator);
   }
   lease(1);
   EXPECT_THAT(receivers<protocol::Ping>(tick()), SizeIs(2)) << "its parameters are overdue now";
@@ -232,7 +236,7 @@ TEST_F(WorkerTest, AsksForParametersThatAreLostNotForThoseOnTheirWay) {
   welcome(1);
   servers_up();
   lease(0);
-  const Outputs asked = tick();
+  const core::Outputs asked = tick();
   EXPECT_THAT(receivers<protocol::Ping>(asked), ElementsAre(server_node(0), server_node(1)));
   EXPECT_THAT(receivers<protocol::Pull>(asked), IsEmpty());
   parameters(0, 0);
@@ -248,13 +252,13 @@ TEST_F(WorkerTest, AsksForParametersThatAreLostNotForThoseOnTheirWay) {
 
 TEST_F(WorkerTest, StepsAsideIfOnlyItselfCannotReachAServer) {
   computing();
-  step(PeerDown{server_node(1)});
+  step(core::PeerDown{server_node(1)});
   for (; now_ < seconds(200); now_ += seconds(1)) {
-    const Outputs outputs = step(TimerFired{TimerId::Tick});
+    const core::Outputs outputs = step(core::TimerFired{core::TimerId::Tick});
     ASSERT_THAT(sent<protocol::Goodbye>(outputs), IsEmpty()) << "the coordinator is silent too";
     ASSERT_FALSE(stop_of(outputs));
   }
-  Outputs outputs;
+  core::Outputs outputs;
   while (sent<protocol::Goodbye>(outputs).empty() && now_ < seconds(300)) outputs = tick();
   EXPECT_EQ(sent<protocol::Join>(outputs).at(0).attempt, 2U);
   EXPECT_FALSE(stop_of(outputs));
@@ -268,15 +272,15 @@ TEST_F(WorkerTest, TakesParametersOnlyFromServers) {
   for (const NodeId node : {worker_node({1}), kEvaluator, server_node(2)}) {
     EXPECT_THAT(step(from(node, protocol::Parameters{1, 0, 0}, payload_of({1}))), IsEmpty());
   }
-  EXPECT_THAT(all_of<Compute>(parameters(1, 0)), SizeIs(1));
+  EXPECT_THAT(all_of<core::Compute>(parameters(1, 0)), SizeIs(1));
 }
 
 TEST_F(WorkerTest, RefusesShardsThatAreNotTheModel) {
   for (const std::vector<protocol::Shard>& shards :
        {std::vector<protocol::Shard>{{0, "s0", 0, 1}}, {{0, "s0", 0, 3}}, {{0, "s0", 1, 1}}}) {
     Worker worker(options(), pool_);
-    worker.step(now_, Started{});
-    worker.step(now_, PeerUp{kCoordinator});
+    worker.step(now_, core::Started{});
+    worker.step(now_, core::PeerUp{kCoordinator});
     const protocol::Welcome welcome{.attempt = 1, .incarnation = 1, .shards = shards};
     EXPECT_EQ(stop_of(worker.step(now_, from(kCoordinator, welcome)))->exit_code, ExitCode::Bug);
   }
@@ -287,20 +291,20 @@ TEST_F(WorkerTest, ACancelledStepIsLetGoWhereverItIs) {
     return step(from(kCoordinator, protocol::Dropped{{{0}, 1, s}, true}));
   };
   computing();
-  const Outputs while_computing = cancel(0);
-  EXPECT_THAT(all_of<Cancel>(while_computing), SizeIs(1));
+  const core::Outputs while_computing = cancel(0);
+  EXPECT_THAT(all_of<core::Cancel>(while_computing), SizeIs(1));
   EXPECT_THAT(sent<protocol::Ask>(while_computing), IsEmpty()) << "the other thread is busy";
-  const Outputs next = computed(0);
+  const core::Outputs next = computed(0);
   EXPECT_THAT(sent<protocol::Push>(next), IsEmpty());
   EXPECT_THAT(sent<protocol::Ask>(next), ElementsAre(protocol::Ask{1, 1}));
-  EXPECT_THAT(all_of<Compute>(begin(1)), SizeIs(1));
+  EXPECT_THAT(all_of<core::Compute>(begin(1)), SizeIs(1));
   computed(1);
   cancel(1);
   EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty()) << "it was pushed";
   parameters(0, 2);
   EXPECT_THAT(sent<protocol::Ask>(cancel(2)), ElementsAre(protocol::Ask{1, 3}))
       << "it had not begun";
-  EXPECT_THAT(all_of<Compute>(begin(3)), SizeIs(1));
+  EXPECT_THAT(all_of<core::Compute>(begin(3)), SizeIs(1));
 }
 
 TEST_F(WorkerTest, HoldsAGradientBackUntilTheStepFloor) {
@@ -309,29 +313,31 @@ TEST_F(WorkerTest, HoldsAGradientBackUntilTheStepFloor) {
   make(slow);
   computing();
   now_ += milliseconds(60);
-  const Outputs early = computed(0);
+  const core::Outputs early = computed(0);
   EXPECT_THAT(sent<protocol::Push>(early), IsEmpty());
-  ASSERT_THAT(all_of<SetTimer>(early), SizeIs(1));
-  EXPECT_EQ(all_of<SetTimer>(early)[0].at, milliseconds(180));
-  EXPECT_THAT(sent<protocol::Push>(step(TimerFired{TimerId::StepFloor})), IsEmpty()) << "too early";
+  ASSERT_THAT(all_of<core::SetTimer>(early), SizeIs(1));
+  EXPECT_EQ(all_of<core::SetTimer>(early)[0].at, milliseconds(180));
+  EXPECT_THAT(sent<protocol::Push>(step(core::TimerFired{core::TimerId::StepFloor})), IsEmpty())
+      << "too early";
   now_ = milliseconds(180);
-  EXPECT_THAT(sent<protocol::Push>(step(TimerFired{TimerId::StepFloor})), SizeIs(2));
+  EXPECT_THAT(sent<protocol::Push>(step(core::TimerFired{core::TimerId::StepFloor})), SizeIs(2));
   begin(1);
   computed(1);
   step(from(kCoordinator, protocol::Dropped{{{0}, 1, 1}, true}));
   now_ = milliseconds(360);
-  EXPECT_THAT(sent<protocol::Push>(step(TimerFired{TimerId::StepFloor})), IsEmpty()) << "cancelled";
+  EXPECT_THAT(sent<protocol::Push>(step(core::TimerFired{core::TimerId::StepFloor})), IsEmpty())
+      << "cancelled";
 }
 
 TEST_F(WorkerTest, ABatchThatFailsIsPushedWithoutSamplesAndAnErrorEndsIt) {
   computing();
-  const Outputs failed = step(GradientComputed{.step = 0, .problem = "a batch of one"});
+  const core::Outputs failed = step(core::GradientComputed{.step = 0, .problem = "a batch of one"});
   EXPECT_THAT(sent<protocol::Push>(failed),
               ::testing::AllOf(SizeIs(2),
                                ::testing::Each(protocol::Push{.push = {{0}, 1, 0}, .failed = 8})));
   EXPECT_EQ(sent<protocol::Progress>(failed)[0].problem, "a batch of one");
-  EXPECT_THAT(all_of<Compute>(begin(1)), SizeIs(1)) << "it lives on";
-  const Outputs ended = step(GradientComputed{.step = 1, .error = "out of memory"});
+  EXPECT_THAT(all_of<core::Compute>(begin(1)), SizeIs(1)) << "it lives on";
+  const core::Outputs ended = step(core::GradientComputed{.step = 1, .error = "out of memory"});
   ASSERT_TRUE(stop_of(ended).has_value());
   EXPECT_THAT(sent<protocol::Failed>(ended)[0].why, HasSubstr("out of memory"));
 }
@@ -349,7 +355,7 @@ TEST_F(WorkerTest, AStepHasTheExactValuesOfItsOwnPullEvenIfALaterOneHasArrived) 
     for (const std::uint32_t server : {0U, 1U})
       step(from(server_node(server), head, payload_of({static_cast<float>(s), 7})));
   }
-  const Compute compute = all_of<Compute>(lease(0)).at(0);
+  const core::Compute compute = all_of<core::Compute>(lease(0)).at(0);
   EXPECT_THAT(floats(compute.exact_parameters.at(1)), ElementsAre(0));
 }
 
@@ -357,7 +363,9 @@ TEST_F(WorkerTest, AStepHasTheExactValuesOfItsOwnPullEvenIfALaterOneHasArrived) 
 
 class AskedEncoder final : public GradientEncoder {
  public:
-  GradientComputed make(Trainer&, const Compute&, const std::atomic<bool>&) override { return {}; }
+  core::GradientComputed make(Trainer&, const core::Compute&, const std::atomic<bool>&) override {
+    return {};
+  }
 };
 class AskedCodes final : public CodeLibrary {
  public:
@@ -390,11 +398,11 @@ class AskedWorkerTest : public WorkerTest {
                                               .coding = {"asked", 2, 7}}));
     servers_up();
   }
-  Outputs ask(std::uint32_t server, Step s) {
+  core::Outputs ask(std::uint32_t server, Step s) {
     return step(from(server_node(server), protocol::Extend{.push = {{0}, 1, s}}));
   }
-  Outputs told(std::uint32_t server, Step s, std::string error = {}) {
-    return step(MoreComputed{server, {{{0}, 1, s}}, payload_of({1}), std::move(error)});
+  core::Outputs told(std::uint32_t server, Step s, std::string error = {}) {
+    return step(core::MoreComputed{server, {{{0}, 1, s}}, payload_of({1}), std::move(error)});
   }
 
   AskedCodes codes_;
@@ -404,14 +412,14 @@ TEST_F(AskedWorkerTest, TellsMoreOfItsLastPushUntilItBeginsTheNextStep) {
   EXPECT_THAT(ask(0, 0), IsEmpty()) << "it is yet to begin";
   begin(0);
   EXPECT_THAT(ask(1, 0), IsEmpty()) << "it is yet to be pushed";
-  EXPECT_THAT(all_of<ComputeMore>(computed(0)), SizeIs(1));
-  const Outputs first = told(0, 0);
+  EXPECT_THAT(all_of<core::ComputeMore>(computed(0)), SizeIs(1));
+  const core::Outputs first = told(0, 0);
   EXPECT_THAT(receivers<protocol::Extension>(first), ElementsAre(server_node(0)));
-  EXPECT_THAT(all_of<ComputeMore>(first), SizeIs(1)) << "for the other server";
-  EXPECT_THAT(all_of<Compute>(begin(1)), IsEmpty()) << "the other thread is busy";
-  EXPECT_THAT(all_of<Compute>(told(1, 0)), SizeIs(1));
+  EXPECT_THAT(all_of<core::ComputeMore>(first), SizeIs(1)) << "for the other server";
+  EXPECT_THAT(all_of<core::Compute>(begin(1)), IsEmpty()) << "the other thread is busy";
+  EXPECT_THAT(all_of<core::Compute>(told(1, 0)), SizeIs(1));
   EXPECT_THAT(ask(0, 0), IsEmpty()) << "it is let go";
-  EXPECT_THAT(all_of<ComputeMore>(computed(1)), IsEmpty());
+  EXPECT_THAT(all_of<core::ComputeMore>(computed(1)), IsEmpty());
 }
 
 TEST_F(AskedWorkerTest, AQuestionAboutTheNextStepWaitsForIt) {
@@ -419,7 +427,7 @@ TEST_F(AskedWorkerTest, AQuestionAboutTheNextStepWaitsForIt) {
   computed(0);
   EXPECT_THAT(ask(1, 1), IsEmpty());
   begin(1);
-  EXPECT_THAT(all_of<ComputeMore>(computed(1)), SizeIs(1));
+  EXPECT_THAT(all_of<core::ComputeMore>(computed(1)), SizeIs(1));
 }
 
 TEST_F(AskedWorkerTest, AnIncarnationThatEndedTellsNothing) {
@@ -439,4 +447,4 @@ TEST_F(AskedWorkerTest, AFailureToTellMoreEndsIt) {
 }
 
 }  // namespace worker_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -29,7 +29,7 @@ class Learner {
   virtual std::vector<Tensor> tensors() const = 0;
   virtual Model first_model(std::uint64_t seed) = 0;
   // Writes the mean gradient of these parts. `is_last` marks the last pass of a step.
-  virtual void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
+  virtual void gradient(const Model& model, const paceline::lockstep::Ranges& parts, bool is_last,
                         bool is_shared, std::span<float> gradient) = 0;
   // The gradient is the mean over `weight` positions.
   virtual void update(Model& model, std::span<const float> gradient, double weight,

@@ -9,7 +9,7 @@
 
 namespace paceline::sim::lockstep::modes_test {
 
-using core::lockstep::PlannerInput;
+using paceline::lockstep::PlannerInput;
 using protocol::Mode;
 using std::chrono::milliseconds;
 using ::testing::ElementsAre;
@@ -29,7 +29,7 @@ class SteepLearner final : public Learner {
 
   std::vector<Tensor> tensors() const override { return {{.name = "weights", .shape = {kFloats}}}; }
   Model first_model(std::uint64_t) override { return {std::vector<float>(kFloats)}; }
-  void gradient(const Model&, const core::lockstep::Ranges& parts, bool, bool,
+  void gradient(const Model&, const paceline::lockstep::Ranges& parts, bool, bool,
                 std::span<float> gradient) override {
     if (parts.empty()) return;
     std::ranges::copy(direction_, gradient.begin());
@@ -69,7 +69,7 @@ constexpr Setting kSettings[] = {{Mode::Alone, Compression::Float32},
 PlannerInput forcing(Setting setting, PlannerInput planner_input) {
   const auto [mode, compression] = setting;
   planner_input.user.compression = compression;
-  planner_input.user.merges = core::lockstep::merges(mode);
+  planner_input.user.merges = paceline::lockstep::merges(mode);
   planner_input.user.forces_sharing = mode == Mode::Synchronous;
   return planner_input;
 }
@@ -93,7 +93,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
     setup.run.choose = [&](const PlannerInput& planner_input, auto workers, const auto&) {
       const Setting setting = step / kStepsPerSetting == 1 ? second : first;
       if (setting.first == Mode::Alone && !workers.empty()) workers = workers.first(1);
-      auto plan = core::lockstep::choose(forcing(setting, planner_input), workers, {});
+      auto plan = paceline::lockstep::choose(forcing(setting, planner_input), workers, {});
       if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;
       // A merge weights the unsent changes of earlier steps by the present shares.
       if (plan && plan->mode == Mode::Local) {
@@ -105,7 +105,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
                            const core::RunStats&) {
       for (const core::Output& output : outputs) {
         if (const auto* log = std::get_if<core::Log>(&output))
-          refusals += log->text.starts_with(core::lockstep::MergeGuard::kRefusal);
+          refusals += log->text.starts_with(paceline::lockstep::MergeGuard::kRefusal);
         if (const auto* save = std::get_if<core::Save>(&output)) saved = save->checkpoint;
         const auto* send = std::get_if<core::Send>(&output);
         const auto* round = send ? std::get_if<protocol::Assign>(&send->message) : nullptr;
@@ -115,7 +115,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
         if (round->route.workers == 1 && round->mode != Mode::Alone) continue;
         const Setting setting{round->mode, round->encoding.compression};
         if (settings.empty() || settings.back() != setting) settings.push_back(setting);
-        has_spread_merges |= setting == kSparse && core::lockstep::is_spread(round->route);
+        has_spread_merges |= setting == kSparse && paceline::lockstep::is_spread(round->route);
       }
     };
     return run(setup, learner, {.tap = watch});
@@ -128,16 +128,16 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
       if (bucket == nullptr || from != worker_node({1})) return;
       if (bucket->exchange.round != 5 || bucket->attempt >= attempts) return;
       std::vector<float> values(bucket->format.floats);
-      core::lockstep::unpack(bucket->format, send.payload, values);
+      paceline::lockstep::unpack(bucket->format, send.payload, values);
       if (values.size() > bucket->format.lossless) values[bucket->format.lossless] = 1000;
-      send.payload = core::lockstep::pack(bucket->format, values, pool);
+      send.payload = paceline::lockstep::pack(bucket->format, values, pool);
     };
   }
 
   HeapPool pool;
   lockstep::Setup setup{.program = {.units = kUnits, .steps = kSteps, .epoch_steps = kSteps}};
   SteepLearner learner;
-  double bits = core::lockstep::kClosingBits;
+  double bits = paceline::lockstep::kClosingBits;
   std::vector<Setting> settings;  // The settings of the last run, in their order.
   core::Checkpoint saved;
   unsigned refusals = 0;
@@ -176,7 +176,7 @@ TEST_P(Modes, TheSavedModelHasTheUnsentChangesAfterAnySuddenEnd) {
       setup.cluster.faults = {
           {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = Time(milliseconds(30'000))}};
     train(kSparse, kSparse);
-    const auto replica = core::lockstep::from_checkpoint(
+    const auto replica = paceline::lockstep::from_checkpoint(
         saved, {.tensors = learner.tensors(), .units = kUnits, .epoch_steps = kSteps});
     EXPECT_GT(std::exchange(learner.distance, 0), 3) << end;
     learner.check(floats(replica.value().model), replica->position);

@@ -130,9 +130,9 @@ struct Load : Planning {
     setup.run.forces_sharing = true;
     setup.run.takes_over = false;
     setup.run.choose = [](const auto&, auto, const auto&) {
-      return core::lockstep::Plan{.mode = Mode::Synchronous,
-                                  .shares = {{{0}, 6}, {{1}, 6}, {{2}, 6}, {{3}, 6}},
-                                  .step_seconds = 0.1};
+      return paceline::lockstep::Plan{.mode = Mode::Synchronous,
+                                      .shares = {{{0}, 6}, {{1}, 6}, {{2}, 6}, {{3}, 6}},
+                                      .step_seconds = 0.1};
     };
     const double equal = train(0.002, {}, 4).seconds;
     setup = defaults;

@@ -10,8 +10,8 @@ namespace {
 constexpr Duration kWrite = std::chrono::milliseconds(30);  // of a checkpoint
 constexpr Duration kReportEvery = std::chrono::milliseconds(500);
 
-core::agent::Options options_of_agents(const Workload& workload) {
-  core::agent::Options options = workload.cluster.agent;
+cluster::Options options_of_agents(const Workload& workload) {
+  cluster::Options options = workload.cluster.agent;
   options.is_script = true;
   options.is_resumed = workload.run.history.resume != nullptr;
   options.engine = core::Engine::Lockstep;
@@ -55,12 +55,12 @@ std::optional<Hosts::End> Run::run_to_end() {
 
 // ---- processes ----
 
-Pid Run::start_child(Site site, const core::agent::Spawn& spawn) {
+Pid Run::start_child(Site site, const cluster::Spawn& spawn) {
   const Pid pid = start(processes_.emplace_back(), spawn.node, site);
   if (spawn.node == kCoordinator) {
     start_coordinator(pid, spawn);
   } else {
-    processes_[pid].aggregator = std::make_unique<core::lockstep::Aggregator>(pool_);
+    processes_[pid].aggregator = std::make_unique<paceline::lockstep::Aggregator>(pool_);
   }
   return pid;
 }
@@ -82,14 +82,14 @@ void Run::start_scheduled(NodeId worker, Site site) {
       clock_of(worker), learner_, pool_);
 }
 
-void Run::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
-  core::lockstep::Options options = workload_.run;
+void Run::start_coordinator(Pid pid, const cluster::Spawn& spawn) {
+  paceline::lockstep::Options options = workload_.run;
   options.machines = spawn.coordinator.machines;
   options.history = hosts_.disk(topology_.site_of(pid)).history(spawn, true);
   if (spawn.coordinator.has_trained) options.quorum = {};
   auto& role = processes_[pid].coordinator =
-      std::make_unique<core::Leased<core::lockstep::Coordinator>>(spawn.coordinator.lease,
-                                                                  std::move(options), pool_);
+      std::make_unique<core::Leased<paceline::lockstep::Coordinator>>(spawn.coordinator.lease,
+                                                                      std::move(options), pool_);
   if (adopt_coordinator(pid, spawn.coordinator.term, role->inner().stats(), kReportEvery))
     coordinator_ = &role->inner();
 }
@@ -120,7 +120,7 @@ void Run::perform_script(Pid pid, const core::Input& input) {
   if (!process.is_alive) return;
   const std::optional<Time> wakes = process.script->advance(world_.now());
   const core::TimerFired poke{core::TimerId::Wake};
-  core::lockstep::Worker& worker = process.script->worker();
+  paceline::lockstep::Worker& worker = process.script->worker();
   if (worker.link().has_outputs()) carry_out(pid, worker.step(world_.now(), poke));
   if (!wakes || std::exchange(process.wakes, wakes) == wakes) return;
   when_awake(pid, *wakes, [this, pid, poke] { perform(pid, poke); });
@@ -145,14 +145,14 @@ void Run::write(Pid pid, const core::Save& save, const std::function<void()>& on
   const Site site = topology_.site_of(pid);
   if (processes_[pid].script) {
     hosts_.disk(site).cached = checkpoint;
-    return hosts_.say(pid, core::agent::CacheSaved{checkpoint->saved_progress()});
+    return hosts_.say(pid, cluster::CacheSaved{checkpoint->saved_progress()});
   }
   when_awake(pid, world_.now() + kWrite, [=, this, when = save.when] {
     Disk& disk = hosts_.disk(site);
     disk = {.checkpoint = checkpoint, .stats = disk.stats};
     if (on_disk) on_disk();
     if (when == core::Save::When::Running) return perform(pid, core::Saved{});
-    hosts_.say(pid, core::agent::ModelSaved{when == core::Save::When::Complete});
+    hosts_.say(pid, cluster::ModelSaved{when == core::Save::When::Complete});
     perform(pid, core::Saved{.sha256 = sha256_of(*checkpoint)});
   });
 }

@@ -19,7 +19,7 @@ struct Workload {
   // The run uses the seed, the speeds, the network, the hosts and the departures. Each worker has a
   // speed and its own host.
   Scenario cluster;
-  core::lockstep::Options run;
+  paceline::lockstep::Options run;
   std::uint64_t units = 1;  // Positions in a batch.
   std::uint64_t steps = 1;
   std::uint64_t padding = 0;     // Floats that the learner adds to its model.
@@ -37,8 +37,8 @@ class Run : protected Driver {
  protected:
   struct Process : ProcessState {
     // A process has one of these roles.
-    std::unique_ptr<core::Leased<core::lockstep::Coordinator>> coordinator = {};
-    std::unique_ptr<core::lockstep::Aggregator> aggregator = {};
+    std::unique_ptr<core::Leased<paceline::lockstep::Coordinator>> coordinator = {};
+    std::unique_ptr<paceline::lockstep::Aggregator> aggregator = {};
     std::unique_ptr<Script> script = {};
     std::optional<Time> wakes = {};
   };
@@ -46,7 +46,7 @@ class Run : protected Driver {
   // A checked run (tests/sim/lockstep/checked_run.cc) extends these steps.
   virtual void exit(Pid pid, const core::Stop& stop);
 
-  Pid start_child(Site site, const core::agent::Spawn& spawn) override;
+  Pid start_child(Site site, const cluster::Spawn& spawn) override;
   void on_end(Pid pid, const ProcessEnd& end) override;
   void perform(Pid pid, const core::Input& input) override;
   void on_output(Pid pid, core::Output& output) override;
@@ -56,12 +56,12 @@ class Run : protected Driver {
 
   Learner& learner_;
   std::deque<Process> processes_;
-  const core::lockstep::Coordinator* coordinator_ = nullptr;  // The newest one.
+  const paceline::lockstep::Coordinator* coordinator_ = nullptr;  // The newest one.
 
  private:
   bool is_over() override { return !hosts_.is_running() || learner_.is_done(); }
   void start_scheduled(NodeId worker, Site site) override;
-  void start_coordinator(Pid pid, const core::agent::Spawn& spawn);
+  void start_coordinator(Pid pid, const cluster::Spawn& spawn);
   void receive(Pid pid, core::Input& input) override { deliver(pid, std::move(input)); }
   void perform_script(Pid pid, const core::Input& input);
   void carry_out(Pid pid, core::Outputs outputs) { carry_out_all(pid, outputs); }

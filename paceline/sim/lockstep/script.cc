@@ -14,21 +14,21 @@
 namespace paceline::sim::lockstep {
 namespace {
 
-using core::lockstep::Action;
-using core::lockstep::BaseRole;
-using core::lockstep::count_of;
+using paceline::lockstep::Action;
+using paceline::lockstep::BaseRole;
+using paceline::lockstep::count_of;
 
 // The simulated models have no buffers, and are one segment.
-void carry_out(const core::lockstep::MergeTask& task, const core::lockstep::Layout& layout,
+void carry_out(const paceline::lockstep::MergeTask& task, const paceline::lockstep::Layout& layout,
                std::span<float> weights, std::span<float> base) {
   namespace sparse = compression::sparse;
   const std::uint32_t depth = layout.shape().depth;
-  const bool has_weights = task.kind == core::lockstep::MergeTask::Kind::Merge;
+  const bool has_weights = task.kind == paceline::lockstep::MergeTask::Kind::Merge;
   const sparse::Run run{weights.data(), static_cast<std::uint32_t>(weights.size()), 0};
   for (const auto& [delta, to_base, to_weights] : task.terms) {
     std::vector<std::byte> blocks(sparse::Shape{depth, delta->groups}.bytes(base.size()));
     std::vector<float> values(blocks.empty() ? base.size() : 0);
-    core::lockstep::DeltaReader(*delta, layout)
+    paceline::lockstep::DeltaReader(*delta, layout)
         .read(blocks.empty() ? std::as_writable_bytes(std::span(values)) : blocks);
     const sparse::Term term{blocks.data(), delta->groups, to_base, to_weights};
     if (!blocks.empty())
@@ -90,7 +90,7 @@ bool Script::ask() {
   }
   if (action != Action::Return && action != Action::Behind) return serve(action);
   const bool is_over =
-      action == Action::Behind && worker_.loop().run_epoch() == core::lockstep::kAfterTraining;
+      action == Action::Behind && worker_.loop().run_epoch() == paceline::lockstep::kAfterTraining;
   return go(is_over ? &Script::finish : &Script::end_epoch);
 }
 
@@ -139,7 +139,7 @@ bool Script::copy() {
 void Script::restore() {
   const BaseRole role = worker_.script().base_role;
   const auto optimizer = std::as_writable_bytes(std::span(model_.optimizer));
-  const core::lockstep::Replica& replica = worker_.loop().restoring();
+  const paceline::lockstep::Replica& replica = worker_.loop().restoring();
   copy_to(role == BaseRole::Source ? base_ : floats(replica.model), model_.values.begin());
   if (role == BaseRole::Target) base_ = model_.values;
   std::memcpy(&loop_, replica.state->bytes().data(), sizeof loop_);
@@ -148,8 +148,8 @@ void Script::restore() {
 }
 
 bool Script::merge() {
-  using Kind = core::lockstep::MergeTask::Kind;
-  const core::lockstep::Merger& merger = worker_.script().merger;
+  using Kind = paceline::lockstep::MergeTask::Kind;
+  const paceline::lockstep::Merger& merger = worker_.script().merger;
   const Kind kind = merger.task().kind;
   if (kind <= Kind::Adopt) base_ = model_.values;
   if (kind == Kind::LoadBase) model_.values = base_;
@@ -214,10 +214,10 @@ bool Script::end_pass() {
 }
 
 bool Script::await_mean() {
-  const core::lockstep::Outcome outcome = worker_.loop().await_mean();
-  if (outcome == core::lockstep::Outcome::Wait) return false;
-  if (outcome == core::lockstep::Outcome::Resend) return go(&Script::end_pass);
-  is_void_ = outcome == core::lockstep::Outcome::Void;
+  const paceline::lockstep::Outcome outcome = worker_.loop().await_mean();
+  if (outcome == paceline::lockstep::Outcome::Wait) return false;
+  if (outcome == paceline::lockstep::Outcome::Resend) return go(&Script::end_pass);
+  is_void_ = outcome == paceline::lockstep::Outcome::Void;
   if (!is_void_) update(worker_.script().commit.weight);
   return go(&Script::end_exchange);
 }

@@ -21,7 +21,7 @@ class Script {
   struct Options {
     WorkerId id;
     protocol::Enroll enroll;
-    bool keeps_origin = true;      // As in core::lockstep::WorkerOptions.
+    bool keeps_origin = true;      // As in paceline::lockstep::WorkerOptions.
     std::uint32_t exchanges = 1;   // Backward passes in a step.
     Duration copy{};               // Time for a copy of the model.
     std::uint32_t batch_cost = 1;  // Work of a whole batch, in steps of the worker's Speed.
@@ -32,7 +32,7 @@ class Script {
   Script(Options options, StepClock& clock, Learner& learner, BufferPool& pool);
   virtual ~Script() = default;
 
-  core::lockstep::Worker& worker() { return worker_; }
+  paceline::lockstep::Worker& worker() { return worker_; }
   // Runs until the script waits. Returns when it goes on by itself, or null.
   std::optional<Time> advance(Time now);
 
@@ -65,13 +65,15 @@ class Script {
   bool rest() { return false; }
 
   bool go(State state, Duration after = {});
-  bool serve(core::lockstep::Action action);
+  bool serve(paceline::lockstep::Action action);
   void reset_step();
   std::uint64_t size_of_pass() const;
   bool is_shared() const {
-    return core::lockstep::exchanges_gradients(worker_.script().assignment.mode);
+    return paceline::lockstep::exchanges_gradients(worker_.script().assignment.mode);
   }
-  const core::lockstep::Ranges& parts_of_pass() const { return worker_.script().assignment.parts; }
+  const paceline::lockstep::Ranges& parts_of_pass() const {
+    return worker_.script().assignment.parts;
+  }
   protocol::Vote vote() const;
   void check(std::string wrong);
 
@@ -79,14 +81,14 @@ class Script {
   StepClock& clock_;
   Learner& learner_;
   BufferPool& pool_;
-  core::lockstep::Worker worker_;
+  paceline::lockstep::Worker worker_;
   Model model_;
   std::vector<float> base_;
   Loop loop_;
 
   State state_ = &Script::ask;
   State after_copy_ = nullptr;
-  core::lockstep::Action copying_ = core::lockstep::Action::Wait;
+  paceline::lockstep::Action copying_ = paceline::lockstep::Action::Wait;
   Time now_{};
   Time busy_since_{};
   Time busy_until_{};

@@ -17,8 +17,8 @@ constexpr Duration kStill = std::chrono::hours(1);
 // Dropped pushes of each worker, for one applied push, at which the run is also stuck.
 constexpr std::uint64_t kMaxDropped = 100;
 
-core::agent::Options agent_options(const Scenario& scenario) {
-  core::agent::Options options = scenario.agent;
+cluster::Options agent_options(const Scenario& scenario) {
+  cluster::Options options = scenario.agent;
   options.evaluates = scenario.run.evaluation.enabled;
   options.is_resumed = scenario.run.history.resume != nullptr;
   options.engine = core::Engine::ParameterServer;
@@ -33,7 +33,7 @@ Cluster::Cluster(Scenario& scenario, const SimOptions& options, core::GradientSo
                  bool is_checked, SimResult& result)
     : Driver(scenario, agent_options(scenario), options, is_checked, result), source_(source) {
   const std::uint32_t workers = scenario_.run.workers;
-  scenario_.run.codes = &core::ps::coded::library();
+  scenario_.run.codes = &parameter_server::coded::library();
   if (options_.policy) scenario_.policy.clear();
   if (options_.observer != nullptr) watch_.emplace(*options_.observer, workers);
   if (!is_checked_) {
@@ -166,7 +166,7 @@ void Cluster::step_role(Pid pid, const core::Input& input) {
     options_.tap(world_.now(), input, outputs_, coordinator().stats());
   }
   if (process.node == kCoordinator) {
-    using Leased = std::unique_ptr<core::Leased<core::ps::Coordinator>>;
+    using Leased = std::unique_ptr<core::Leased<parameter_server::Coordinator>>;
     hosts_.stepped(pid, std::get<Leased>(process.role)->inner().stats());
   }
 }
@@ -233,7 +233,7 @@ void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
   const ComputeThread& thread = process_of(pid).thread;
   if (thread.job) return fail("a worker is asked for more while it computes");
   world_.plan(world_.now() + thread.batch_takes / 16,
-              [this, pid, made = core::ps::carry_out(more)] {
+              [this, pid, made = parameter_server::carry_out(more)] {
                 core::Input input = made;
                 take_in(pid, input);
               });
@@ -267,7 +267,8 @@ void Cluster::finish_compute(Pid pid, std::uint32_t serial) {
 
 core::GradientComputed Cluster::compute_gradient(Pid pid) {
   ComputeThread& thread = process_of(pid).thread;
-  return core::ps::carry_out(*thread.job, *thread.trainer, std::atomic<bool>(thread.is_cancelled));
+  return parameter_server::carry_out(*thread.job, *thread.trainer,
+                                     std::atomic<bool>(thread.is_cancelled));
 }
 
 void Cluster::source_failed(Pid pid, const std::string& why) {
@@ -316,7 +317,7 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
   };
   if (node_of(pid).role == Role::Worker) {
     write();
-    return hosts_.say(pid, core::agent::CacheSaved{checkpoint.saved_progress()});
+    return hosts_.say(pid, cluster::CacheSaved{checkpoint.saved_progress()});
   }
   if (options_.saved) options_.saved(save);
   if (save.when == core::Save::When::Best) {
@@ -338,7 +339,7 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
   });
   if (!is_last) return;
   write();
-  hosts_.say(pid, core::agent::ModelSaved{save.when == core::Save::When::Complete});
+  hosts_.say(pid, cluster::ModelSaved{save.when == core::Save::When::Complete});
   result_.parameters.clear();  // An earlier coordinator may have saved some.
   for (const core::Checkpoint::Shard& shard : checkpoint.shards) {
     const auto values = shard.parameters();

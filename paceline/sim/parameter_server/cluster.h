@@ -24,7 +24,7 @@ class Cluster : protected Driver {
  protected:
   // A checked run (tests/sim/parameter_server/checked_cluster.cc) extends these steps.
   virtual Process& new_process() { return storage_.emplace_back(); }
-  virtual std::unique_ptr<core::ps::Trainer> make_trainer(Pid pid);
+  virtual std::unique_ptr<parameter_server::Trainer> make_trainer(Pid pid);
   virtual void step_role(Pid pid, const core::Input& input);  // Fills outputs_.
   virtual void begin_compute(Pid pid);
   virtual Duration draw_compute_time(Pid pid);
@@ -32,7 +32,7 @@ class Cluster : protected Driver {
   virtual core::GradientComputed compute_gradient(Pid pid);
   virtual bool has_faults() const { return !scenario_.departures.empty(); }
 
-  Pid start_child(Site site, const core::agent::Spawn& spawn) override;
+  Pid start_child(Site site, const cluster::Spawn& spawn) override;
   void start_scheduled(NodeId worker, Site site) override;
   void perform(Pid pid, const core::Input& input) override;
   void on_output(Pid pid, core::Output& output) override;
@@ -40,7 +40,7 @@ class Cluster : protected Driver {
   bool is_over() override;
   std::unique_ptr<sync::SyncPolicy> make_policy() const;
   void start_worker(Pid pid, bool caches_model);
-  core::ps::Coordinator& coordinator() { return *coordinator_; }
+  parameter_server::Coordinator& coordinator() { return *coordinator_; }
   void boot(Pid pid);
   void sum_up_run();
   Step batches_begun(std::uint32_t rank) { return slot_of(rank).computed; }
@@ -48,7 +48,7 @@ class Cluster : protected Driver {
     return pid == coordinator_pid_ && record.file == core::Record::File::Decisions;
   }
 
-  core::ps::Coordinator* coordinator_ = nullptr;  // The newest coordinator.
+  parameter_server::Coordinator* coordinator_ = nullptr;  // The newest coordinator.
 
  private:
   // A worker's slot outlives its processes.
@@ -87,7 +87,7 @@ class Cluster : protected Driver {
   Slot& slot_of(std::uint32_t rank);
 
   // cluster_processes.cc starts and ends the processes.
-  void start_coordinator(Pid pid, const core::agent::Spawn& spawn);
+  void start_coordinator(Pid pid, const cluster::Spawn& spawn);
   void await_first_workers();
 
   core::GradientSource& source_;

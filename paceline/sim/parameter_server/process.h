@@ -21,14 +21,14 @@ struct ComputeThread {
   Time began{};
   StepTime step;
   Duration batch_takes{};  // Without stalls.
-  std::unique_ptr<core::ps::Trainer> trainer;
+  std::unique_ptr<parameter_server::Trainer> trainer;
   std::optional<core::Compute> job;
 };
 
 struct Process : ProcessState {
-  std::variant<std::monostate, std::unique_ptr<core::Leased<core::ps::Coordinator>>,
-               std::unique_ptr<core::ps::Server>, std::unique_ptr<core::ps::Worker>,
-               std::unique_ptr<core::ps::Evaluator>>
+  std::variant<std::monostate, std::unique_ptr<core::Leased<parameter_server::Coordinator>>,
+               std::unique_ptr<parameter_server::Server>, std::unique_ptr<parameter_server::Worker>,
+               std::unique_ptr<parameter_server::Evaluator>>
       role;
   ComputeThread thread;
 };

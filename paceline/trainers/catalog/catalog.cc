@@ -9,7 +9,7 @@
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 void softmax(Network& net, std::int64_t classes) { net.flatten().dense("dense", classes); }
@@ -313,4 +313,4 @@ bool is_native(std::string_view model, const Shape& image, std::int64_t classes)
   return layers && is_native(*layers);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -13,7 +13,7 @@
 // The catalog describes the built-in models as layers, without LibTorch. So the coordinator, the
 // servers and `paceline list models` know their names and shapes. model.cc computes with the same
 // layers.
-namespace paceline::train {
+namespace paceline::trainers {
 
 // One image, or what a layer makes of it.
 struct Shape {
@@ -119,4 +119,4 @@ inline const std::string kWithoutLibTorch =
 using Predictor = std::function<Result<std::vector<float>>(std::span<const float> inputs)>;
 inline constexpr std::size_t kMaxPredictions = 256;
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -10,7 +10,7 @@
 
 #include "paceline/trainers/catalog/data.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace catalog_test {
 
 using ::testing::HasSubstr;
@@ -143,4 +143,4 @@ TEST(InitialValues, AreGlorotUniform) {
 }
 
 }  // namespace catalog_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

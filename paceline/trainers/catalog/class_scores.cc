@@ -3,7 +3,7 @@
 #include <cmath>
 #include <numeric>
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 double share_of(std::uint64_t part, std::uint64_t whole) {
@@ -32,4 +32,4 @@ core::EvaluationResult evaluation_of(const Examples& samples, double loss,
   return {.accuracy = scores.accuracy(), .loss = mean, .recall = scores.recall()};
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

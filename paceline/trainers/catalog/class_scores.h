@@ -7,7 +7,7 @@
 #include "paceline/core/gradient_source.h"
 #include "paceline/trainers/catalog/data.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Counts a classifier's correct predictions, for each class.
 class ClassScores {
@@ -32,4 +32,4 @@ class ClassScores {
 core::EvaluationResult evaluation_of(const Examples& samples, double loss,
                                      const ClassScores& scores);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -19,7 +19,7 @@
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 namespace fs = std::filesystem;
@@ -572,4 +572,4 @@ Result<std::vector<std::uint8_t>> unzip(std::span<const std::uint8_t> bytes, std
   return content;
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

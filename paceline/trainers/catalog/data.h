@@ -14,7 +14,7 @@
 #include "paceline/trainers/catalog/catalog.h"
 
 // Data sets read straight from their published files, or generated, without LibTorch.
-namespace paceline::train {
+namespace paceline::trainers {
 
 enum class Format : std::uint8_t {
   Idx,        // Images and labels have one file each, plain or .gz, as in MNIST.
@@ -126,4 +126,4 @@ Status parse_cifar(std::span<const std::uint8_t> bytes, Format format, const Sha
 // The content of a gzip file, which is exactly `size` bytes long.
 Result<std::vector<std::uint8_t>> unzip(std::span<const std::uint8_t> bytes, std::uint64_t size);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

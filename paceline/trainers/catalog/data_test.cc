@@ -18,7 +18,7 @@
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size);  // data_fuzz.cc
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace data_test {
 
 namespace fs = std::filesystem;
@@ -369,4 +369,4 @@ TEST(DataSources, AnnounceAsManySamplesAsTheirFilesHold) {
 }
 
 }  // namespace data_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -15,7 +15,7 @@
 
 // The blocking follows Goto and van de Geijn 2008. Both factors are copied into narrow panels. A
 // kernel multiplies two panels, and keeps that tile of the result in the registers.
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 using Factor = MatrixView<const float>;
@@ -250,4 +250,4 @@ void Multiplier::multiply(MatrixView<const float> left, MatrixView<const float> 
   multiply_blocks<BaselineKernel>(left, right, out, mode, left_panels_, right_panels_);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

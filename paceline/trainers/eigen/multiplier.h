@@ -6,7 +6,7 @@
 #include "paceline/base/instruction_set.h"
 #include "paceline/base/matrix_view.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Returns whether the set rounds a * b + c only once. Avx2, Avx512 and NEON do.
 bool has_fused_multiply_add(InstructionSet set);
@@ -35,4 +35,4 @@ class Multiplier {
   std::vector<float> right_panels_;
 };
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

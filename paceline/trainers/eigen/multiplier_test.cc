@@ -6,7 +6,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace multiplier_test {
 
 using Mode = Multiplier::Mode;
@@ -69,4 +69,4 @@ TEST(Multiplier, EachInstructionSetGivesTheBitsOfTheDefinition) {
 }
 
 }  // namespace multiplier_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -19,7 +19,7 @@
 //   - Buffers are aligned, so vectorized loops always begin at the same element.
 // Older processors round each product, so their last bits differ. On ARM and with -march=native,
 // Eigen fuses the terms of exp and log, which also changes the last bits.
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 using Eigen::Index;
@@ -159,7 +159,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   DenseNetwork(std::span<const Layer> layers, Examples samples, std::unique_ptr<Loss> loss,
                std::uint64_t seed)
       : layers_(dense_layers(layers)),
-        tensors_(train::tensors(layers)),
+        tensors_(trainers::tensors(layers)),
         samples_(std::move(samples)),
         loss_(std::move(loss)),
         seed_(seed),
@@ -389,4 +389,4 @@ Result<core::SourcesFactory> native_sources(std::string_view model, std::string_
       }};
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

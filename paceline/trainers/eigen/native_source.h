@@ -16,7 +16,7 @@
 // those of the LibTorch models.
 //
 // Values that are not finite go through: a run that diverges has a loss of NaN and goes on.
-namespace paceline::train {
+namespace paceline::trainers {
 
 // The seed decides the initial parameters. A model with other than dense layers is an error. The
 // loss of a regression is the mean squared error.
@@ -36,4 +36,4 @@ Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const 
 Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,
                                             const std::string& path);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

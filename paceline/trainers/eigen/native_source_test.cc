@@ -13,7 +13,7 @@
 #include "paceline/base/random.h"
 #include "paceline/trainers/eigen/multiplier.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace native_source_test {
 
 using ::testing::HasSubstr;
@@ -361,4 +361,4 @@ TEST(NativeSource, RefusesOtherModels) {
 }
 
 }  // namespace native_source_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

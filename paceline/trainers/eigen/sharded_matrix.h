@@ -9,7 +9,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/matrix_view.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // A row-major matrix within a flat vector whose shards may be cut anywhere. It lets a layer compute
 // in the worker's own memory. A copy of a wide layer would take as long as a small batch.
@@ -73,4 +73,4 @@ struct ShardedMatrix {
   }
 };
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

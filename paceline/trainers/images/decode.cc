@@ -14,7 +14,7 @@
 #include "paceline/trainers/images/exif.h"
 #include "paceline/trainers/images/image.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 tl::unexpected<Error> damaged_image(std::string_view format, std::string_view why) {
@@ -322,4 +322,4 @@ Result<Image> decode_image(std::string_view bytes, std::int64_t max_pixels) {
               "replace it with a PNG, for example from ImageMagick's `mogrify -format png FILE`");
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <utility>
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // Returns the value of the tag Orientation in the first directory, or 0 (TIFF 6.0, section 2).
@@ -59,4 +59,4 @@ Image apply_exif_orientation(Image image, std::string_view exif) {
   return image;
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

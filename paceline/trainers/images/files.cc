@@ -7,7 +7,7 @@
 #include "paceline/os/untrusted_path.h"
 #include "paceline/trainers/images/image.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 namespace fs = std::filesystem;
@@ -91,4 +91,4 @@ bool has_image_extension(std::string_view path) {
   return std::ranges::find(kImageExtensions, extension) != std::end(kImageExtensions);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

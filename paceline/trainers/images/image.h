@@ -9,7 +9,7 @@
 #include "paceline/trainers/catalog/catalog.h"
 
 // These functions find, decode and resize image files. Any thread may call them.
-namespace paceline::train {
+namespace paceline::trainers {
 
 struct Image {
   Shape shape;                        // 1 channel (grey) or 3 (RGB).
@@ -46,4 +46,4 @@ Result<std::vector<std::string>> list_images(const std::string& folder);
 // read_image() reports such a file, and no sample is skipped in silence.
 bool has_image_extension(std::string_view path);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

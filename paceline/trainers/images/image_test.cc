@@ -12,7 +12,7 @@
 #include "tests/fixtures/base/corpus_testing.h"
 #include "tests/fuzz/trainers/images/image_fuzz_target.h"
 
-namespace paceline::train::image_test {
+namespace paceline::trainers::image_test {
 
 namespace fs = std::filesystem;
 using ::testing::Each;
@@ -241,4 +241,4 @@ TEST(ImageFuzz, HoldsOnItsCorpusAndMutations) {
   fuzzing::replay_and_mutate(PACELINE_CORPUS "/image_fuzz", 5000, fuzz_image);
 }
 
-}  // namespace paceline::train::image_test
+}  // namespace paceline::trainers::image_test

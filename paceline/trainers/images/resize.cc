@@ -4,7 +4,7 @@
 #include "paceline/base/check.h"
 #include "paceline/trainers/images/image.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // `source` pixels of the image become `target` pixels of the result.
@@ -128,4 +128,4 @@ Image fitted(const Image& image, const Shape& shape) {
   return resized(image, shape.height, shape.width);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -11,7 +11,7 @@
 
 // The catalogue's models, computed by LibTorch, which is not in this header. eigen/native_source.h
 // has the same functions for dense models.
-namespace paceline::train {
+namespace paceline::trainers {
 
 // The seed decides the initial parameters.
 Result<std::unique_ptr<core::GradientSource>> torch_source(std::string_view model,
@@ -25,4 +25,4 @@ Result<Predictor> torch_predictor(std::span<const Layer> layers, std::span<const
 Result<core::Sources> make_torch(std::string_view model, std::shared_ptr<const Dataset> train,
                                  std::shared_ptr<const Dataset> test, std::uint64_t seed);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -18,7 +18,7 @@
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // Images evaluated at once.
@@ -40,12 +40,12 @@ at::Tensor shortcut(const at::Tensor& in, const Layer& layer) {
 }  // namespace
 
 CatalogModel::CatalogModel(const std::vector<Layer>& layers, std::uint64_t seed)
-    : CatalogModel(layers, initial_values(train::tensors(layers), seed)) {}
+    : CatalogModel(layers, initial_values(trainers::tensors(layers), seed)) {}
 
 CatalogModel::CatalogModel(std::vector<Layer> layers, std::vector<float> values)
     : layers_(std::move(layers)) {
   float* from = values.data();
-  for (const Tensor& what : train::tensors(layers_)) {
+  for (const Tensor& what : trainers::tensors(layers_)) {
     const std::vector<std::int64_t> shape(what.shape.begin(), what.shape.end());
     const auto format =
         shape.size() == 4 ? at::MemoryFormat::ChannelsLast : at::MemoryFormat::Contiguous;
@@ -59,7 +59,7 @@ CatalogModel::CatalogModel(std::vector<Layer> layers, std::vector<float> values)
 
 std::vector<NamedTensor> CatalogModel::tensors() const {
   std::vector<NamedTensor> tensors;
-  for (const Tensor& what : train::tensors(layers_)) {
+  for (const Tensor& what : trainers::tensors(layers_)) {
     tensors.push_back({what.name, tensors_.at(what.name), what.kind == TensorKind::Buffer});
   }
   return tensors;
@@ -224,4 +224,4 @@ Result<core::Sources> make_torch(std::string_view model, std::shared_ptr<const D
   return core::Sources{std::move(*gradients), std::move(*evaluation)};
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

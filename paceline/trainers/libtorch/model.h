@@ -11,7 +11,7 @@
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/libtorch/task.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Holds the tensors of a built-in model, and computes its layers with LibTorch's functions.
 // torch::nn would do the same, but its headers take three times as long to compile.
@@ -40,4 +40,4 @@ class CatalogModel {
   bool is_training_ = true;
 };
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

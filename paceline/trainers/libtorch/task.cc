@@ -22,7 +22,7 @@
 #include "paceline/base/text.h"
 #include "paceline/store/checkpoint.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // ---- a model as a flat vector ----
@@ -438,4 +438,4 @@ void load_tensors(const std::vector<NamedTensor>& tensors, const std::string& pa
   }
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

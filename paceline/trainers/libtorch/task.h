@@ -14,7 +14,7 @@
 
 // What a worker trains. Whoever writes a worker includes worker_main.h. This header sees only
 // LibTorch's tensors, because torch/torch.h takes half a minute to compile.
-namespace paceline::train {
+namespace paceline::trainers {
 
 struct NamedTensor {
   std::string name;  // The name in PyTorch's state_dict(), such as "conv1.weight".
@@ -69,4 +69,4 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
 // Throws if a tensor is missing in the file or has another shape.
 void load_tensors(const std::vector<NamedTensor>& tensors, const std::string& path);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -26,7 +26,7 @@
 #include "paceline/trainers/libtorch/model.h"
 #include "paceline/trainers/libtorch/task.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace train_test {
 
 using ::testing::HasSubstr;
@@ -392,4 +392,4 @@ TEST(Builtin, MeasuresFashionMnistAndNamesWhatIsMissing) {
 }
 
 }  // namespace train_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

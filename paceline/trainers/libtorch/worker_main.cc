@@ -3,7 +3,7 @@
 #include "paceline/trainers/custom/custom_model.h"
 #include "paceline/trainers/libtorch/task.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>& make) {
   const auto make_worker = [&make](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
@@ -26,4 +26,4 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
   return runtime::run_worker_program(argc, argv, {make_worker, make_evaluator});
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

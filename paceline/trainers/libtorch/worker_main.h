@@ -13,12 +13,13 @@
 // A worker with a LibTorch model and data of one's own:
 //
 //   int main(int argc, char** argv) {
-//     return paceline::train::worker_main(argc, argv, [](const paceline::train::RunInfo& run) {
+//     return paceline::trainers::worker_main(argc, argv, [](const paceline::trainers::RunInfo& run)
+//     {
 //       torch::manual_seed(run.seed);
-//       return paceline::train::make_task(net, samples, loss);
+//       return paceline::trainers::make_task(net, samples, loss);
 //     });
 //   }
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Parameters and buffers, under the names that PyTorch's state_dict() gives them.
 inline std::vector<NamedTensor> tensors_of(const torch::nn::Module& module) {
@@ -54,4 +55,4 @@ inline void load(torch::nn::Module& module, const std::string& path) {
   load_tensors(tensors_of(module), path);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 Result<std::unique_ptr<ChainedRows>> ChainedRows::open(std::vector<std::string> paths,
                                                        const CsvFormat& format,
@@ -56,4 +56,4 @@ Status ChainedRows::open_next_file() {
   return {};
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -9,7 +9,7 @@
 #include "paceline/base/result.h"
 #include "paceline/trainers/tabular/row_reader.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Reads several files as one table, and keeps only one of them open. The first file decides whether
 // all have a header, and their decimal mark. A file with other columns is an error.
@@ -41,4 +41,4 @@ class ChainedRows final : public RowReader {
   std::size_t file_ = 0;
 };
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

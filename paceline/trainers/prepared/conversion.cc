@@ -12,7 +12,7 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/images/image.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 namespace fs = std::filesystem;
@@ -237,4 +237,4 @@ Result<Manifest> PartWriters::finish(Manifest manifest) {
   return manifest;
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

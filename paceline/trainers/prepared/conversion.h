@@ -17,7 +17,7 @@
 #include "paceline/trainers/tabular/profile.h"
 
 // What the conversions of tables and of images share. Only prepare() and partition() call them.
-namespace paceline::train {
+namespace paceline::trainers {
 
 struct Conversion {
   const store::RunSpec::Data& data;
@@ -108,4 +108,4 @@ class PartWriters {
   std::uint64_t credit_ = 0;  // A validation sample costs held_out_.
 };
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

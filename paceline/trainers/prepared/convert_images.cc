@@ -12,7 +12,7 @@
 #include "paceline/trainers/prepared/conversion.h"
 #include "paceline/trainers/prepared/image_source.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 struct LabeledImages {
@@ -277,4 +277,4 @@ Result<Manifest> convert_images(const Conversion& conversion) {
   return write_images(conversion, sets, std::move(manifest));
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

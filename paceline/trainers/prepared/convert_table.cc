@@ -9,7 +9,7 @@
 #include "paceline/trainers/prepared/chained_rows.h"
 #include "paceline/trainers/prepared/conversion.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // The open files of one input.
@@ -335,4 +335,4 @@ Result<Manifest> convert_table(const Conversion& conversion) {
   return writers.finish(std::move(manifest));
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -9,7 +9,7 @@
 #include "paceline/trainers/prepared/part_files.h"
 #include "paceline/trainers/prepared/prepare.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // Finds a sample's partition, and maps each partition on demand.
@@ -128,4 +128,4 @@ Result<TrainingSet> open_training_set(const store::RunSpec& spec) {
   return set;
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -14,7 +14,7 @@
 
 // A run trains on a built-in data set, or on the user's files after prepare() has converted them.
 // These functions hide the difference from the commands and the workers.
-namespace paceline::train {
+namespace paceline::trainers {
 
 struct DataInfo {
   Shape shape;
@@ -44,4 +44,4 @@ struct TrainingSet {
 // the run decides which ones it needs, and it opens each one at its first use.
 Result<TrainingSet> open_training_set(const store::RunSpec& spec);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

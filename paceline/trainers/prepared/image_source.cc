@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/trainers/images/image.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // A 16-bit file does not say how many of its bits the camera has used. So an image may be on quite
@@ -208,4 +208,4 @@ Result<std::unique_ptr<ImageSource>> open_images(const std::string& path) {
               "give a folder with JPEG or PNG files, or the path of a table", path);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

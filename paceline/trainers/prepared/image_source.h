@@ -12,7 +12,7 @@
 #include "paceline/trainers/tabular/npy.h"
 #include "paceline/trainers/tabular/schema.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // The images of a folder, of one file or of an array.
 class ImageSource {
@@ -41,4 +41,4 @@ Result<std::unique_ptr<ImageSource>> open_images(const std::string& path);
 // Returns the shape of one image of an array (N, H, W), (N, C, H, W) or (N, H, W, C).
 std::optional<Shape> image_shape(const NpyArray& array);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -11,7 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/store/run_folder.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 using Json = nlohmann::ordered_json;
@@ -186,4 +186,4 @@ double class_skew(const Manifest& manifest) {
                    (std::min(classes, partitions) - 1));
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -21,7 +21,7 @@
 //
 // The parts are called "partition-0", "partition-1" and so on, and "validation". The training set
 // is the concatenation of the partitions (ADR 32). A host's folder may lack some parts.
-namespace paceline::train {
+namespace paceline::trainers {
 
 using protocol::kMaxPartitions;
 
@@ -76,4 +76,4 @@ Baseline baseline_of(const Manifest& manifest);
 // only by chance, or have no classes. It is near 1 if each partition has classes of its own.
 double class_skew(const Manifest& manifest);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -16,7 +16,7 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/tabular/npy.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 namespace fs = std::filesystem;
@@ -342,4 +342,4 @@ void standardize(const ImageInputs& image, std::span<float> pixels) {
   }
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

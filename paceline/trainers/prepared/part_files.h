@@ -12,7 +12,7 @@
 #include "paceline/trainers/prepared/manifest.h"
 
 // Writes, checks and maps the two .npy files of a Part.
-namespace paceline::train {
+namespace paceline::trainers {
 
 class PartWriter {
  public:
@@ -57,4 +57,4 @@ Result<Examples> map_part(const std::filesystem::path& folder, const Part& part,
 // Turns one image's pixels into the model's inputs.
 void standardize(const ImageInputs& image, std::span<float> pixels);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

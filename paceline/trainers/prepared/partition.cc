@@ -9,7 +9,7 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/prepared/conversion.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 namespace fs = std::filesystem;
@@ -94,4 +94,4 @@ Result<Manifest> partition(const store::RunSpec& spec, const Partitioning& parti
   return written;
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -12,7 +12,7 @@
 #include "paceline/trainers/prepared/manifest.h"
 #include "paceline/trainers/prepared/prepare.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // How the user's files become the parts of a prepared data set.
 struct Partitioning {
@@ -33,4 +33,4 @@ struct Partitioning {
 Result<Manifest> partition(const store::RunSpec& spec, const Partitioning& partitioning,
                            const std::filesystem::path& folder, const OnProgress& on_progress);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -10,7 +10,7 @@
 #include "paceline/trainers/prepared/part_files.h"
 #include "paceline/trainers/tabular/encoder.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 using Take = std::function<Status(const Prediction&)>;
@@ -153,4 +153,4 @@ Status predict(const Schema& schema, const Predictor& model, const std::string& 
                       : predict_rows(schema, path, batcher, warn);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

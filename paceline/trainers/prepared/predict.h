@@ -10,7 +10,7 @@
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/tabular/schema.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 struct Prediction {
   std::string file;  // The image's path. Empty for a row of a table or an array.
@@ -26,4 +26,4 @@ Status predict(const Schema& schema, const Predictor& model, const std::string& 
                const std::function<Status(const Prediction&)>& take,
                const std::function<void(const std::string&)>& warn);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -16,7 +16,7 @@
 #include "paceline/trainers/prepared/conversion.h"
 #include "paceline/trainers/prepared/image_source.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 namespace fs = std::filesystem;
@@ -191,4 +191,4 @@ std::string kind_of_files(const std::string& path, bool wants_images) {
   return is_clear || wants_images ? "images" : "table";
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -11,7 +11,7 @@
 #include "paceline/store/run_spec.h"
 #include "paceline/trainers/prepared/manifest.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Gets what is being done, and the share of it that is done, from 0 to 1. The calls are frequent.
 using OnProgress = std::function<void(std::string_view activity, double share)>;
@@ -45,4 +45,4 @@ Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_pr
 // of a float array with three dimensions.
 std::string kind_of_files(const std::string& path, bool wants_images);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -20,7 +20,7 @@
 #include "paceline/trainers/tabular/npy.h"
 #include "tests/fuzz/trainers/prepared/manifest_fuzz_target.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace prepare_test {
 
 namespace fs = std::filesystem;
@@ -611,4 +611,4 @@ TEST(ManifestFuzz, HoldsOnItsCorpus) {
 }
 
 }  // namespace prepare_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

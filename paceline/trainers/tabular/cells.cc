@@ -7,7 +7,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 CellReader::CellReader(std::vector<std::string> missing) : missing_texts_(std::move(missing)) {
   for (const std::string& text : missing_texts_) {
@@ -52,4 +52,4 @@ std::string counted(std::uint64_t count, std::string_view noun) {
   return cat(count, " ", noun, count == 1 ? "" : "s");
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -8,7 +8,7 @@
 #include "paceline/trainers/tabular/row_reader.h"
 
 // Training, validation and prediction must agree on what a cell means. All three read it here.
-namespace paceline::train {
+namespace paceline::trainers {
 
 struct Cell {
   enum class Kind : std::uint8_t { Missing, Number, Text };
@@ -43,4 +43,4 @@ struct CellCount {
 // Returns "1 cell" or "2 cells".
 std::string counted(std::uint64_t count, std::string_view noun);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

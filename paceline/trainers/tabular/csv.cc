@@ -10,7 +10,7 @@
 #include "paceline/trainers/tabular/csv_records.h"
 #include "paceline/trainers/tabular/row_reader.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 using Cells = std::vector<std::vector<std::string>>;  // [rows, columns]
@@ -256,4 +256,4 @@ Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
   return reader;
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

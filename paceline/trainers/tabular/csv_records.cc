@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 constexpr std::size_t kMaxRecordBytes = 16U << 20U;
@@ -165,4 +165,4 @@ std::optional<double> parse_csv_number(std::string_view cell, char decimal) {
   return parse_double(number);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -11,7 +11,7 @@
 #include "paceline/trainers/tabular/row_reader.h"
 
 // The syntax of CSV: lines, quotes, separators and numbers. csv.cc guesses a file's format on top.
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Recognizes other formats by their first bytes, and says how to convert them.
 Status check_is_text(std::string_view start, const std::string& name);
@@ -55,4 +55,4 @@ class CsvRecords {
 // Accepts the other mark between thousands, a currency sign and a percent sign, as in "$1,234.5".
 std::optional<double> parse_csv_number(std::string_view cell, char decimal);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

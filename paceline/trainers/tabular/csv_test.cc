@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "tests/fuzz/trainers/tabular/rows_fuzz_target.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace csv_test {
 
 using ::testing::HasSubstr;
@@ -117,4 +117,4 @@ TEST(RowsFuzz, HoldsOnItsCorpus) {
 }
 
 }  // namespace csv_test
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // A file without names has the columns of the training file, perhaps without the target, or only
@@ -205,4 +205,4 @@ void expand(std::span<const Column> features, const float* codes, float* inputs)
   }
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -14,7 +14,7 @@
 // A row reaches a model in two steps. A RowEncoder turns each cell into one float, its *code*. A
 // prepared data set stores these codes. expand() then makes the model's inputs, which are far more
 // if a column has many categories.
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Tells the user what became of a column.
 struct ColumnNote {
@@ -91,4 +91,4 @@ class TargetEncoder {
 // Writes the inputs [Schema::input_shape()] of one row's codes. It accepts any floats as codes.
 void expand(std::span<const Column> features, const float* codes, float* inputs);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 constexpr std::string_view kMagic = "\x93NUMPY";
@@ -191,4 +191,4 @@ Result<std::unique_ptr<RowReader>> read_npy(NpyArray array) {
               "use fewer", array.name());
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

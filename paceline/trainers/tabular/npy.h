@@ -12,7 +12,7 @@
 #include "paceline/base/result.h"
 #include "paceline/trainers/tabular/row_reader.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 inline constexpr std::string_view kNpyFloat32 = "<f4";
 inline constexpr std::string_view kNpyUint8 = "|u1";
@@ -57,4 +57,4 @@ std::string shape_text(std::span<const std::uint64_t> shape);  // "(569, 30)"
 
 Result<std::unique_ptr<RowReader>> read_npy(NpyArray array);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

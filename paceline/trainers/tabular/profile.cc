@@ -7,7 +7,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // For normally distributed values, these bounds are at 10 and 50 standard deviations. A row whose
@@ -328,4 +328,4 @@ Result<ColumnNote> TargetProfile::decide(Schema& schema) const {
                     true};
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -16,7 +16,7 @@
 // A profile sees each cell of a column once, in bounded memory, and then decides what the column
 // is. All guesses about columns are here. They use only exact arithmetic and square roots, so all
 // machines derive the same schema from a file.
-namespace paceline::train {
+namespace paceline::trainers {
 
 // A value is an outlier if it is `reach` times as far from the median as `share` of the others are.
 struct OutlierRule {
@@ -134,4 +134,4 @@ class TargetProfile {
   ValueCounts labels_;
 };
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -11,7 +11,7 @@
 #include "paceline/os/untrusted_path.h"
 #include "paceline/trainers/tabular/npy.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 // zlib passes a file through if it is not compressed.
@@ -93,4 +93,4 @@ std::string quoted_names(std::span<const std::string> names, std::size_t max_nam
   return more == 0 ? join(quoted) : cat(join(quoted), " and ", more, " more");
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

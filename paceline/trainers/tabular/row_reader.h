@@ -11,7 +11,7 @@
 
 #include "paceline/base/result.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 inline constexpr std::size_t kMaxColumns = 1U << 16U;
 
@@ -74,4 +74,4 @@ std::string quoted_cell(std::string_view text);
 // Returns "'a', 'b', 'c' and 7 more".
 std::string quoted_names(std::span<const std::string> names, std::size_t max_named);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

@@ -9,7 +9,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 namespace {
 
 using Json = nlohmann::ordered_json;
@@ -167,4 +167,4 @@ void sort_labels(std::vector<std::string>& labels) {
     std::ranges::stable_sort(labels, {}, value);
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

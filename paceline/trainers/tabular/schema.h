@@ -14,7 +14,7 @@
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/tabular/row_reader.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 inline constexpr std::size_t kMaxClasses = 10'000;
 
@@ -87,4 +87,4 @@ tl::unexpected<Error> unknown_class(std::string_view label, const Schema& schema
 // Sorts labels by their values if all are numbers, and by their bytes otherwise.
 void sort_labels(std::vector<std::string>& labels);
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

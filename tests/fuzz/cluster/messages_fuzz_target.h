@@ -6,7 +6,7 @@
 #include "paceline/base/check.h"
 #include "paceline/cluster/agent.h"
 
-namespace paceline::core::agent::fuzzing {
+namespace paceline::cluster::fuzzing {
 
 // What is taken for a message has one encoding, and no agent crashes on it.
 inline void fuzz_messages(std::string_view bytes) {
@@ -31,4 +31,4 @@ inline void fuzz_messages(std::string_view bytes) {
   }
 }
 
-}  // namespace paceline::core::agent::fuzzing
+}  // namespace paceline::cluster::fuzzing

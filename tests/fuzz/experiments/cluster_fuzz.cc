@@ -14,7 +14,7 @@ using namespace paceline;  // NOLINT: a fuzzer of one function
 
 namespace {
 
-void check(const Result<lab::ClusterSpec>& cluster) {
+void check(const Result<experiments::ClusterSpec>& cluster) {
   if (!cluster) {
     PACELINE_CHECK(!cluster.error().what.empty(), "an error says what is wrong");
     PACELINE_CHECK(cluster.error().where.starts_with("f"), "an error says where");
@@ -22,7 +22,7 @@ void check(const Result<lab::ClusterSpec>& cluster) {
   }
   PACELINE_CHECK(!cluster->workers.empty(), "a cluster has workers");
   PACELINE_CHECK(cluster->servers > 0, "a cluster has servers");
-  for (const lab::WorkerSpec& worker : cluster->workers) {
+  for (const experiments::WorkerSpec& worker : cluster->workers) {
     PACELINE_CHECK(sim::mean_of(worker.speed.step) > Duration{}, "a step takes time");
     PACELINE_CHECK(!worker.presence.empty(), "a worker is there at some time");
     PACELINE_CHECK(!worker.link || worker.link->latency >= Duration{},
@@ -43,8 +43,8 @@ void check(const Result<lab::ClusterSpec>& cluster) {
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size) {
   const std::string_view text(reinterpret_cast<const char*>(data), size);
-  check(lab::parse_cluster(text, "f"));
+  check(experiments::parse_cluster(text, "f"));
   std::istringstream lines{std::string(text)};
-  check(lab::cluster_of_run(lines, "f"));
+  check(experiments::cluster_of_run(lines, "f"));
   return 0;
 }

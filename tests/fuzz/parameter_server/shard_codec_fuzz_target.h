@@ -8,7 +8,7 @@
 #include "paceline/parameter_server/quantization/pull_codec.h"
 #include "paceline/parameter_server/quantization/push_codec.h"
 
-namespace paceline::core::ps::fuzzing {
+namespace paceline::parameter_server::fuzzing {
 
 // Repeats the text until it has `size` bytes.
 inline std::vector<std::byte> repeated_to(std::size_t size, std::string_view text) {
@@ -51,4 +51,4 @@ inline void fuzz_shard_codec(std::string_view text) {
                  "server and worker have the same view");
 }
 
-}  // namespace paceline::core::ps::fuzzing
+}  // namespace paceline::parameter_server::fuzzing

@@ -10,7 +10,7 @@
 #include "paceline/parameter_server/shards.h"
 #include "paceline/parameter_server/tables/table_cache.h"
 
-namespace paceline::core::ps::fuzzing {
+namespace paceline::parameter_server::fuzzing {
 
 // Writes the rows of a decoded section into a plain copy of its shard.
 inline void write_plainly(std::span<const TablePart> parts, const RowSection& section,
@@ -45,7 +45,7 @@ inline void fuzz_table_rows(std::string_view text) {
   HeapPool pool;
   const std::vector<float> zero(1);
   const Payload dense = copy_of(std::as_bytes(std::span(zero)), pool);
-  Outbox out;
+  core::Outbox out;
   TableCache cache(out, tensors);
   cache.use_servers(shards);
 
@@ -62,13 +62,14 @@ inline void fuzz_table_rows(std::string_view text) {
     text.remove_prefix(bytes.size());
     const Payload rows = bytes.empty() ? nullptr : copy_of(std::as_bytes(std::span(bytes)), pool);
 
-    Outputs outputs;
+    core::Outputs outputs;
     out.begin({}, outputs);
     const Result<RowSection> section = decode_rows(parts, rows);
     const bool is_taken = cache.take(0, head, rows);
     PACELINE_CHECK(section || !is_taken, "the cache refuses invalid rows");
-    const auto drops_queue = [](const Output& output) {
-      return std::holds_alternative<Log>(output) && std::get<Log>(output).level == Level::Debug;
+    const auto drops_queue = [](const core::Output& output) {
+      return std::holds_alternative<core::Log>(output) &&
+             std::get<core::Log>(output).level == core::Level::Debug;
     };
     if (std::ranges::any_of(outputs, drops_queue)) pulled = trained;
     std::vector<float> ignored(pulled.size());
@@ -76,7 +77,7 @@ inline void fuzz_table_rows(std::string_view text) {
     if (!is_taken || action == 0) continue;
 
     std::vector<std::byte> values;
-    for (const Table& table : cache.advance()) {
+    for (const core::Table& table : cache.advance()) {
       for (std::uint32_t row = 0; row < table.rows; ++row)
         std::ranges::copy(std::as_bytes(table.row(row)), std::back_inserter(values));
     }
@@ -88,4 +89,4 @@ inline void fuzz_table_rows(std::string_view text) {
   }
 }
 
-}  // namespace paceline::core::ps::fuzzing
+}  // namespace paceline::parameter_server::fuzzing

@@ -14,7 +14,7 @@
 namespace paceline::sim::lockstep {
 namespace {
 
-using core::lockstep::count_of;
+using paceline::lockstep::count_of;
 
 constexpr Duration kStuck = std::chrono::seconds(200);  // Longest time in which no step ends.
 constexpr Duration kHung = std::chrono::minutes(20);    // Extra time if a script hangs.
@@ -155,7 +155,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
 
   bool has_timetable() const override { return false; }
 
-  Pid start_child(Site site, const core::agent::Spawn& spawn) override {
+  Pid start_child(Site site, const cluster::Spawn& spawn) override {
     Record& record = records_.emplace_back();
     if (spawn.node == kCoordinator) stop_.reset();
     if (spawn.node.role != Role::Worker) return Run::start_child(site, spawn);
@@ -216,7 +216,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
       if (process.is_promoted_late) {
         ended(false);
       } else if (process.is_main) {
-        hosts_.say(pid, core::agent::ActsAsMain{});
+        hosts_.say(pid, cluster::ActsAsMain{});
       }
     }
     if (const auto* received = std::get_if<core::Received>(&input)) {
@@ -236,7 +236,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (const auto* save = std::get_if<core::Save>(&output)) return check_and_write(pid, *save);
     CheckedHosts::on_output(pid, output);
     const auto* line = std::get_if<core::Log>(&output);
-    if (checker_ && line && line->text.starts_with(core::lockstep::MergeGuard::kRefusal))
+    if (checker_ && line && line->text.starts_with(paceline::lockstep::MergeGuard::kRefusal))
       fail(cat("invariant 12: ", line->text));
   }
 
@@ -315,7 +315,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     records_[running_].has_thrown |= has_failed;
     if (!has_failed && !records_[running_].is_main) return;
     has_main_finished_ |= !has_failed && !records_[running_].is_promoted_late;
-    const core::agent::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
+    const cluster::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
     world_.plan(world_.now() + kDeathNoticed * static_cast<std::int64_t>(scenario_.seed % 2),
                 [this, pid = running_, event] { hosts_.say(pid, event); });
   }

@@ -79,7 +79,7 @@ class SetupDrawer {
 
   Setup draw_rough() {
     Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
-    core::lockstep::Options& run = setup.run;
+    paceline::lockstep::Options& run = setup.run;
     run.merges = setup.cluster.seed % 3 == 0;
     run.forces_sharing = !run.merges;
     run.merge_steps.reset();
@@ -168,7 +168,7 @@ class SetupDrawer {
   }
 
   void draw_options() {
-    core::lockstep::Options& run = setup_.run;
+    paceline::lockstep::Options& run = setup_.run;
     if (one_in(2)) {
       run.forces_sharing = one_in(2);
       if (!run.forces_sharing) run.merge_steps = 2 + rng_.below(7);

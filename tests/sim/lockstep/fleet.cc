@@ -112,7 +112,7 @@ double fixed_plan_seconds(const Setup& fleet, const Workers& workers) {
 // measures it, so it includes the real exchanges and ends of epochs. That run has no planner, no
 // audit and no slow start.
 double simulated_step_seconds(Setup fleet, const Workers& workers) {
-  using core::lockstep::Plan;
+  using paceline::lockstep::Plan;
   Plan plan{.step_seconds = pass_seconds(fleet.cluster.speeds[workers.front()], 1)};
   const std::vector<std::uint64_t> shares = best_shares(fleet, workers);
   for (std::uint32_t w = 0; w < shares.size(); ++w) {

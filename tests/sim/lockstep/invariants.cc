@@ -40,15 +40,15 @@ bool Invariants::loses_nobody() const {
 
 std::string Invariants::see(const protocol::Assign& assign) {
   judge_.see(assign);
-  is_lossy_ |= core::lockstep::merges(assign.mode);
+  is_lossy_ |= paceline::lockstep::merges(assign.mode);
   const bool wants_merges = setup_.run.merges;
   if (is_lossy_ && !wants_merges) return "invariant 14: the run merges, and the user has not asked";
-  if (wants_merges && core::lockstep::exchanges_gradients(assign.mode))
+  if (wants_merges && paceline::lockstep::exchanges_gradients(assign.mode))
     return "invariant 14: the user has asked for merges, and the run exchanges gradients";
   const std::uint64_t units = setup_.program.units;
-  core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
-  for (const protocol::Range& range : assign.covers) core::lockstep::remove(left_out, range);
-  if (assign.is_extra || core::lockstep::count_of(left_out) == 0) return {};
+  paceline::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
+  for (const protocol::Range& range : assign.covers) paceline::lockstep::remove(left_out, range);
+  if (assign.is_extra || paceline::lockstep::count_of(left_out) == 0) return {};
   return cat("invariant 6: round ", assign.round, " leaves out a part of its batches");
 }
 
@@ -58,7 +58,7 @@ bool Invariants::must_be_exact() const {
 }
 
 std::string Invariants::see_step(const protocol::Position& position) {
-  max_trained_ = std::max(max_trained_, core::lockstep::count_of(position.trained));
+  max_trained_ = std::max(max_trained_, paceline::lockstep::count_of(position.trained));
   if (position.is_exact || !must_be_exact()) return {};
   return cat("invariant 14: a replica is not exact at step ", position.step);
 }
@@ -75,7 +75,7 @@ std::string Invariants::see_epoch(std::uint64_t epoch, const Model& model) {
 std::string Invariants::see_save(const core::Save& save, std::uint64_t id,
                                  protocol::Position& position) {
   const Program& program = setup_.program;
-  const auto replica = core::lockstep::from_checkpoint(
+  const auto replica = paceline::lockstep::from_checkpoint(
       save.checkpoint,
       {.tensors = judge_.tensors(), .units = program.units, .epoch_steps = program.epoch_steps});
   if (!replica) return cat("a checkpoint cannot be read: ", to_string(replica.error()));
@@ -97,7 +97,7 @@ std::string Invariants::check_end(const Outcome& outcome, core::StopCause cause)
       !outcome.stats.lockstep->differences.empty())
     return "invariant 14: the run does not call itself exact";
   const std::uint64_t trained =
-      outcome.saved ? core::lockstep::count_of(outcome.saved->trained) : 0;
+      outcome.saved ? paceline::lockstep::count_of(outcome.saved->trained) : 0;
   if (trained < max_trained_ && !excuses_lost_training(outcome))
     return cat("invariant 10: the run saves ", trained, " of ", max_trained_, " trained positions");
   const auto exit_code = static_cast<ExitCode>(outcome.exit_code);
@@ -131,7 +131,7 @@ std::string Invariants::check_complete(const Outcome& outcome) const {
     steps = (program.steps - 1) / program.epoch_steps * program.breaks_after + 1;
   }
   const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
-  const std::uint64_t trained = core::lockstep::count_of(saved.trained);
+  const std::uint64_t trained = paceline::lockstep::count_of(saved.trained);
   if (saved.step >= steps && (ends_without_notice() || trained == steps * program.units)) return {};
   return cat("invariant 10: a complete run saves step ", saved.step, " with ", trained,
              " positions");
@@ -153,7 +153,7 @@ bool Invariants::excuses_lost_training(const Outcome& outcome) const {
   // The script may end before a straggler has merged its local steps. The run must then say so.
   const auto& stats = outcome.stats.lockstep;
   return ends_without_notice() && stats && !stats->stalls.empty() &&
-         std::ranges::count(stats->differences, core::lockstep::kLostChange,
+         std::ranges::count(stats->differences, paceline::lockstep::kLostChange,
                             &core::Difference::kind) > 0;
 }
 

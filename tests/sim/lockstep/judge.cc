@@ -9,7 +9,7 @@
 namespace paceline::sim::lockstep {
 namespace {
 
-using core::lockstep::Ranges;
+using paceline::lockstep::Ranges;
 constexpr std::size_t kWeights = Model::kWeights;
 constexpr float kRounding = 1e-3F;
 
@@ -49,7 +49,7 @@ Model Judge::first_model(std::uint64_t seed) {
 void Judge::gradient(const Model& model, const Ranges& parts, bool is_last, bool is_shared,
                      std::span<float> gradient) {
   std::ranges::fill(gradient, 0.0F);
-  const float each = 1 / static_cast<float>(core::lockstep::count_of(parts));
+  const float each = 1 / static_cast<float>(paceline::lockstep::count_of(parts));
   for (const protocol::Range& part : parts) {
     for (std::uint64_t at = part.begin; at < part.begin + part.count; ++at) {
       for (std::size_t i = 0; i < kWeights; ++i) {
@@ -91,7 +91,7 @@ void Judge::skipped(const Ranges& parts) {
 void Judge::see(const protocol::Assign& assign) {
   is_rounded_ = is_rounded_ || compression::is_lossy(assign.encoding.compression);
   const bool is_skipped =
-      core::lockstep::exchanges_gradients(assign.mode) && program_.skips(assign.step, 0, 1);
+      paceline::lockstep::exchanges_gradients(assign.mode) && program_.skips(assign.step, 0, 1);
   if (is_skipped && (has_faults_ || !program_.skips_alone)) skipped(assign.covers);
 }
 
@@ -103,7 +103,7 @@ std::string Judge::check(std::span<const float> model, const protocol::Position&
   if (std::string wrong = check_counters(model, position); !wrong.empty()) return wrong;
   // If only one worker skips a step, no run of the script alone is there to compare with.
   if (!position.is_exact || program_.skips_alone) return {};
-  if (core::lockstep::count_of(position.trained) != position.step * program_.units) {
+  if (paceline::lockstep::count_of(position.trained) != position.step * program_.units) {
     return "invariant 14: an exact replica owes samples";
   }
   for (std::size_t i = 0; i < kWeights; ++i) {

@@ -29,11 +29,11 @@ class Judge final : public Learner {
 
   std::vector<Tensor> tensors() const override;
   Model first_model(std::uint64_t seed) override;
-  void gradient(const Model& model, const core::lockstep::Ranges& parts, bool is_last,
+  void gradient(const Model& model, const paceline::lockstep::Ranges& parts, bool is_last,
                 bool is_shared, std::span<float> gradient) override;
   void update(Model& model, std::span<const float> gradient, double weight,
               std::uint64_t step) override;
-  void skipped(const core::lockstep::Ranges& parts);
+  void skipped(const paceline::lockstep::Ranges& parts);
   void see(const protocol::Assign& assign);
 
   // A resumed or forked run repeats its round numbers.

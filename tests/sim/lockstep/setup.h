@@ -98,7 +98,7 @@ struct Setup {
   // speed, and each of its processes needs `start_at` to start. A Stop of the coordinator is Ctrl+C
   // on the first host. With `restart_after`, somebody then resumes the run from its checkpoint.
   TestScenario cluster;
-  core::lockstep::Options run;  // The first host has `run.workers` workers.
+  paceline::lockstep::Options run;  // The first host has `run.workers` workers.
   Program program;
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
   std::optional<SecondPhase> second_phase = {};

@@ -12,8 +12,8 @@
 namespace paceline::sim::lockstep {
 namespace {
 
-using core::lockstep::Action;
-using core::lockstep::count_of;
+using paceline::lockstep::Action;
+using paceline::lockstep::count_of;
 
 std::uint64_t capacity_of(const Setup& setup, WorkerId id) {
   return setup.capacities.empty() ? setup.program.units
@@ -124,7 +124,7 @@ bool TestScript::ask() {
     listener_.returned(loop_.epoch, model_);
     return after_validation(&TestScript::end_epoch);
   }
-  const bool is_over = worker_.loop().run_epoch() == core::lockstep::kAfterTraining;
+  const bool is_over = worker_.loop().run_epoch() == paceline::lockstep::kAfterTraining;
   if (options_.id.value == 0 && !is_over) listener_.missed(cat("the end of epoch ", loop_.epoch));
   return go(is_over ? &TestScript::finish : &TestScript::end_epoch,
             program_.copy + (is_over ? Duration{} : evaluation()));
@@ -174,7 +174,7 @@ void TestScript::begin_phase() {
   options_.enroll.phase.epoch = loop_.epoch;
   // Nobody can train the backlog when a script ends a training without notice.
   if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
-    skip(core::lockstep::gaps(worker_.script().position.trained, step * program_.units));
+    skip(paceline::lockstep::gaps(worker_.script().position.trained, step * program_.units));
   options_.enroll.process_id = ~options_.enroll.process_id;
   listener_.note(cat("begins a phase at step ", step));
   worker_.begin_phase(options_.enroll);
@@ -183,7 +183,7 @@ void TestScript::begin_phase() {
 // A projection depends on the audited weights, so an audit fails if its workers have different
 // ones. Returns the time of the readings.
 Duration TestScript::begin_readings() {
-  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  const paceline::lockstep::Assignment& assignment = worker_.script().assignment;
   const protocol::Audit& audit = assignment.audit;
   if (audit.number != 0 && (audit.number != audited_.first || program_.can_add_dry_runs)) {
     const double squares = program_.garbage ? 0 : sum_of_squares(model_.weights());
@@ -247,7 +247,7 @@ void TestScript::restore() {
 // ---- in a step ----
 
 bool TestScript::take_assignment() {
-  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  const paceline::lockstep::Assignment& assignment = worker_.script().assignment;
   if (!assignment.is_extra && is_past_break(assignment.step)) return go(&TestScript::flush);
   // The run may not know the last step of a script that counts its steps.
   if (!assignment.is_extra && assignment.step >= program_.steps) return go(&TestScript::finish);
@@ -287,7 +287,7 @@ bool TestScript::take_assignment() {
   return go(&TestScript::end_step, std::chrono::milliseconds(1));
 }
 
-void TestScript::skip(const core::lockstep::Ranges& parts) {
+void TestScript::skip(const paceline::lockstep::Ranges& parts) {
   if (Judge* const judge = listener_.judge()) judge->skipped(parts);
 }
 
@@ -301,7 +301,7 @@ bool TestScript::load() {
 // In a script's own loop, a reading takes the place of the dummy.
 Duration TestScript::time_of_pass() {
   if (size_of_pass() == 0 && readings_ > Duration{} && !program_.can_add_dry_runs) return {};
-  core::lockstep::Ranges parts = parts_of_pass();
+  paceline::lockstep::Ranges parts = parts_of_pass();
   if (parts.empty()) parts = {{0, std::max(size_of_pass(), program_.effort.dummy)}};
   double work = 0;
   for (const protocol::Range part : parts) work += program_.work(part);
@@ -326,7 +326,7 @@ Duration TestScript::compile(std::uint64_t size) {
 
 bool TestScript::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  const core::lockstep::Assignment& assignment = worker_.script().assignment;
+  const paceline::lockstep::Assignment& assignment = worker_.script().assignment;
   auto* const step = worker_.rounds().gradient_step();
   sum_ = step && step->begin_collective() ? std::make_shared<std::vector<double>>() : nullptr;
   if (sum_) {
@@ -374,11 +374,11 @@ void TestScript::start_collective(double weight) {
 bool TestScript::await_mean() { return go(&TestScript::await_outcome); }
 
 bool TestScript::await_outcome() {
-  const core::lockstep::Outcome outcome = worker_.loop().await_mean();
-  if (outcome == core::lockstep::Outcome::Wait) return false;
+  const paceline::lockstep::Outcome outcome = worker_.loop().await_mean();
+  if (outcome == paceline::lockstep::Outcome::Wait) return false;
   const auto sum = std::exchange(sum_, nullptr);
-  if (outcome == core::lockstep::Outcome::Resend) return go(&TestScript::end_pass);
-  is_void_ = outcome == core::lockstep::Outcome::Void;
+  if (outcome == paceline::lockstep::Outcome::Resend) return go(&TestScript::end_pass);
+  is_void_ = outcome == paceline::lockstep::Outcome::Void;
   if (is_void_) return go(&TestScript::end_exchange);
   const protocol::Commit& commit = worker_.script().commit;
   if (sum && sum->empty()) check("invariant 13: an all-reduce is committed before its end");

@@ -82,7 +82,7 @@ class TestScript final : public Script {
   void follow_invitation();
   void start_collective(double weight);
   void spoil(bool is_after_exchange);
-  void skip(const core::lockstep::Ranges& parts);
+  void skip(const paceline::lockstep::Ranges& parts);
 
   const Setup& setup_;
   const Program& program_;

@@ -22,13 +22,13 @@ std::shared_ptr<const CheckedCode> code_of(const protocol::Coding& coding) {
 
 // On several hosts, the code is chosen only when the workers are there. A Welcome then names it.
 protocol::Coding first_coding(const TestScenario& scenario) {
-  const core::ps::CoordinatorOptions& run = scenario.run;
+  const parameter_server::CoordinatorOptions& run = scenario.run;
   const bool is_chosen_later = !run.code.empty() && !scenario.hosts.empty();
   return {is_chosen_later ? "uncoded" : run.code, run.workers, run.seed};
 }
 
-const core::ps::Server& server_of(const TestProcess& process) {
-  return *std::get<std::unique_ptr<core::ps::Server>>(process.role);
+const parameter_server::Server& server_of(const TestProcess& process) {
+  return *std::get<std::unique_ptr<parameter_server::Server>>(process.role);
 }
 
 }  // namespace
@@ -97,17 +97,17 @@ std::string Audit::follow_fallback(const protocol::Message& message) {
   return updates_.rolled_back(fallback.model.get(), fallback.whole.get());
 }
 
-void Audit::see_generation(const core::agent::ClusterMap& before, Site leader) {
+void Audit::see_generation(const cluster::ClusterMap& before, Site leader) {
   if (before.generation != scenario_.run.history.generation) return;
   // Such servers have only what the workers and the disks gave them. The RestoreChecker sees to it.
-  if (before.stage == core::agent::Stage::Restoring) return;
+  if (before.stage == cluster::Stage::Restoring) return;
   keeper_ = leader;
   for (std::uint32_t shard = 0; shard < before.shards.size(); ++shard) {
     if (!is_server_healthy(before, shard)) keeper_.reset();
   }
 }
 
-bool Audit::is_server_healthy(const core::agent::ClusterMap& map, std::uint32_t shard) const {
+bool Audit::is_server_healthy(const cluster::ClusterMap& map, std::uint32_t shard) const {
   const auto is_healthy = [&](Pid pid) {
     const TestProcess& process = processes_[pid];
     const auto touches = [&](const Cut& cut) {
@@ -273,7 +273,7 @@ std::string Audit::see_compute(Pid pid, const core::Compute& compute, bool had_l
 std::string Audit::see_decision(const std::string& text) {
   fold(text);
   if (hosts_.is_forked()) return {};
-  const auto line = core::ps::parse_decision(text);
+  const auto line = parameter_server::parse_decision(text);
   if (!line) return cat("decisions.jsonl: ", to_string(line.error()));
   if (to_json(*line) != text) return "decisions.jsonl: not read as it was written";
   const auto& event = line->event.what;
@@ -287,8 +287,8 @@ std::string Audit::see_decision(const std::string& text) {
   return "invariant 1: a policy is told what makes no sense";
 }
 
-std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
-                                  std::optional<Time> ended) {
+std::string Audit::check_progress(const parameter_server::Coordinator& coordinator,
+                                  Pid coordinator_pid, std::optional<Time> ended) {
   const Time now = world_.now();
   balance_.see_version(coordinator.stats().version, now);
   if (ended) {
@@ -360,7 +360,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
   return {};
 }
 
-std::string Audit::check_end(const core::ps::Coordinator& coordinator,
+std::string Audit::check_end(const parameter_server::Coordinator& coordinator,
                              const SimResult& result) const {
   for (const core::Alert& alert : coordinator.stats().alerts) {
     const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;

@@ -57,7 +57,7 @@ class Audit {
     if (fallback_) fallback_->model = model;
   }
   // The servers of `before` are given up, although they have not been killed yet.
-  void see_generation(const core::agent::ClusterMap& before, Site leader);
+  void see_generation(const cluster::ClusterMap& before, Site leader);
   std::string see_step(Pid server);
   void see_input(Pid pid, const core::Input& input);
   std::string see_send(Pid pid, const core::Send& send);
@@ -66,16 +66,17 @@ class Audit {
   std::string see_decision(const std::string& line);
   void see_end(Pid pid) { told(processes_[pid], processes_[pid].incarnation); }
   // `ended` is the time at which the run's last coordinator ended, if it has.
-  std::string check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
+  std::string check_progress(const parameter_server::Coordinator& coordinator, Pid coordinator_pid,
                              std::optional<Time> ended);
-  std::string check_end(const core::ps::Coordinator& coordinator, const SimResult& result) const;
+  std::string check_end(const parameter_server::Coordinator& coordinator,
+                        const SimResult& result) const;
   std::uint64_t final_hash();
   TableChecker& tables() { return updates_.tables(); }
   std::size_t regroupings() const { return balance_.regroupings(); }
 
  private:
   bool is_current(const TestProcess& server) const;
-  bool is_server_healthy(const core::agent::ClusterMap& map, std::uint32_t shard) const;
+  bool is_server_healthy(const cluster::ClusterMap& map, std::uint32_t shard) const;
   std::string follow_fallback(const protocol::Message& message);
   void follow_code(const protocol::Coding& coding);
   void follow_regrouping(const protocol::Coding& coding);

@@ -118,7 +118,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     return processes_.back();
   }
 
-  Pid start_child(Site site, const core::agent::Spawn& spawn) override {
+  Pid start_child(Site site, const cluster::Spawn& spawn) override {
     const bool had_coordinator = coordinator_ != nullptr;
     const bool has_new_servers = spawn.generation != test_.run.history.generation;
     const Pid pid = spawn.node.role == Role::Worker ? spawn_worker(site, spawn)
@@ -137,7 +137,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     return pid;
   }
 
-  Pid spawn_worker(Site site, const core::agent::Spawn& spawn) {
+  Pid spawn_worker(Site site, const cluster::Spawn& spawn) {
     const Pid pid = start(new_process(), spawn.node, site);
     start_worker(pid, /*caches_model=*/true);
     if (spawn.node.index < test_.start_at.size() && !test_.hosts.empty())
@@ -159,12 +159,13 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   // A worker must fetch the state from the servers. One that has saved its weights can do that.
   void check_saved_optimizer(Site site) {
-    const core::agent::ClusterMap& map = hosts_.map(site);
+    const cluster::ClusterMap& map = hosts_.map(site);
     const Disk& disk = hosts_.disk(site);
     if (!disk.cached || map.ended || !test_.faults.empty()) return;
     std::vector<Version> versions;
     for (Pid pid = 0; pid < processes_.size(); ++pid) {
-      const auto* server = std::get_if<std::unique_ptr<core::ps::Server>>(&processes_[pid].role);
+      const auto* server =
+          std::get_if<std::unique_ptr<parameter_server::Server>>(&processes_[pid].role);
       if (server != nullptr && is_alive(pid) && topology_.site_of(pid) == site)
         versions.push_back((*server)->version());
     }
@@ -248,8 +249,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
       if (process.is_main && process.script != nullptr) {
-        process.script->has_ended() ? hosts_.say(pid, core::agent::ScriptEnded{})
-                                    : hosts_.say(pid, core::agent::ActsAsMain{});
+        process.script->has_ended() ? hosts_.say(pid, cluster::ScriptEnded{})
+                                    : hosts_.say(pid, cluster::ActsAsMain{});
       }
     }
     audit_.see_input(pid, input);
@@ -348,12 +349,12 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   // ---- scripts
 
-  std::unique_ptr<core::ps::Trainer> make_trainer(Pid pid) override {
+  std::unique_ptr<parameter_server::Trainer> make_trainer(Pid pid) override {
     return audit_.tables().watch(
         pid, std::make_unique<ClippingTrainer>(make_model_or_script(pid), test_.max_norm));
   }
 
-  std::unique_ptr<core::ps::Trainer> make_model_or_script(Pid pid) {
+  std::unique_ptr<parameter_server::Trainer> make_model_or_script(Pid pid) {
     if (!test_.script) return Cluster::make_trainer(pid);
     auto script = std::make_unique<Script>(test_, node_of(pid).index, scaled_);
     processes_[pid].script = script.get();
@@ -378,8 +379,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   // Other scripts have ended, and cannot do the main script's last work any more.
   bool is_main_lost_too_late() const {
-    return host_checker_.has_lost_main() &&
-           result_.why == core::agent::end_without_main_script().why &&
+    return host_checker_.has_lost_main() && result_.why == cluster::end_without_main_script().why &&
            std::ranges::any_of(processes_, [](const TestProcess& process) {
              return process.script != nullptr && process.script->has_ended();
            });
@@ -394,8 +394,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
     if (script->has_ended()) return true;
     if (process.thread.is_cancelled) return false;
-    return !script->can_begin(job.begin,
-                              std::get<std::unique_ptr<core::ps::Worker>>(process.role)->samples());
+    return !script->can_begin(
+        job.begin, std::get<std::unique_ptr<parameter_server::Worker>>(process.role)->samples());
   }
 
   // This follows Connection._end_script in the Python package. The worker and the agent learn of
@@ -406,7 +406,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     log(pid, "its script has ended");
     const Time soon = world_.now() + Duration{rng_.between(0, kDeathNoticed.count())};
     if (processes_[pid].is_main) {
-      return world_.plan(soon, [this, pid] { hosts_.say(pid, core::agent::ScriptEnded{}); });
+      return world_.plan(soon, [this, pid] { hosts_.say(pid, cluster::ScriptEnded{}); });
     }
     const core::StopRequested stop{
         .exit_code = ExitCode::Ok, .why = "the script has ended", .saves_cache = true};

@@ -40,7 +40,7 @@ class SyncChecker {
   // `code` is null in a run without a gradient code.
   explicit SyncChecker(const std::string& spec, std::shared_ptr<const CheckedCode> code = nullptr);
   void recode(std::shared_ptr<const CheckedCode> code) { code_ = std::move(code); }
-  std::string check(const core::ps::DecisionLine& line);
+  std::string check(const parameter_server::DecisionLine& line);
 
  private:
   struct Worker {
@@ -54,18 +54,18 @@ class SyncChecker {
     std::map<WorkerId, Step> missed;  // Updates since its step began, by the worker that pushed.
   };
 
-  std::string check_event(const core::ps::DecisionLine& line);
+  std::string check_event(const parameter_server::DecisionLine& line);
   std::string check_barrier(const sync::Decision& decision);
-  std::string check_bsp(const core::ps::DecisionLine& line);
-  std::string check_coded(const core::ps::DecisionLine& line);
-  std::string check_quorum(const core::ps::DecisionLine& line);
+  std::string check_bsp(const parameter_server::DecisionLine& line);
+  std::string check_coded(const parameter_server::DecisionLine& line);
+  std::string check_quorum(const parameter_server::DecisionLine& line);
   std::string check_cancel(const sync::Decision& decision);
   bool can_decode(const std::set<PushId>& pushes) const;
-  std::string check_elastic(const core::ps::DecisionLine& line);
-  std::string check_lead(const core::ps::DecisionLine& line);
-  std::string check_ringmaster(const core::ps::DecisionLine& line);
+  std::string check_elastic(const parameter_server::DecisionLine& line);
+  std::string check_lead(const parameter_server::DecisionLine& line);
+  std::string check_ringmaster(const parameter_server::DecisionLine& line);
   void note_update(WorkerId from);
-  std::string check_gap(const core::ps::DecisionLine& line);
+  std::string check_gap(const parameter_server::DecisionLine& line);
   std::string take_plan(const std::vector<std::uint32_t>& plan);
   Step min_clock() const;
 
@@ -108,7 +108,7 @@ class UpdateChecker {
   void lost_a_worker() { is_calm_ = false; }       // A lost answer also counts as a lost worker.
   std::string served(std::uint32_t server, const protocol::Parameters& head,
                      const Payload& payload);
-  std::string stepped(const core::ps::Server& server, std::uint32_t index);
+  std::string stepped(const parameter_server::Server& server, std::uint32_t index);
   // Another coordinator leads the run. A decision that no server has carried out is void. A worker
   // begins its step again, unless goes_on() names it.
   void taken_over() {
@@ -194,7 +194,7 @@ class UpdateChecker {
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_groups(const protocol::Update& update) const;
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
-  std::string adopt(const core::ps::Server& server, std::uint32_t index, Moment& moment);
+  std::string adopt(const parameter_server::Server& server, std::uint32_t index, Moment& moment);
   std::string clip(const protocol::Update& update, std::vector<float>& mean) const;
   void move(const std::vector<float>& mean, const std::vector<bool>& moves,
             const protocol::Update& update);

@@ -48,7 +48,7 @@ class Drawer {
   }
 
   void draw_sizes() {
-    core::ps::CoordinatorOptions& run = scenario_.run;
+    parameter_server::CoordinatorOptions& run = scenario_.run;
     run.workers = static_cast<std::uint32_t>(1 + rng_.below(one_in(8) ? 8 : 6));
     run.servers = static_cast<std::uint32_t>(1 + rng_.below(4));
     run.seed = rng_.next();
@@ -69,7 +69,7 @@ class Drawer {
   }
 
   void draw_policy() {
-    core::ps::CoordinatorOptions& run = scenario_.run;
+    parameter_server::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t low = rng_.below(5);
     const std::uint64_t high = low + rng_.below(8);
     const std::uint64_t few = rng_.below(run.workers + 1);
@@ -90,7 +90,7 @@ class Drawer {
 
   // Draws a code that fits the number of workers.
   void draw_code() {
-    core::ps::CoordinatorOptions& run = scenario_.run;
+    parameter_server::CoordinatorOptions& run = scenario_.run;
     const std::uint64_t s = rng_.below(run.workers);
     const std::uint64_t d = s + 1 + rng_.below(run.workers - s);
     std::string speeds = "1";
@@ -109,7 +109,7 @@ class Drawer {
   }
 
   void draw_optimizer() {
-    core::ps::CoordinatorOptions& run = scenario_.run;
+    parameter_server::CoordinatorOptions& run = scenario_.run;
     run.lr = 0.01 + rng_.unit() * 0.2;
     if (one_in(3)) run.optimizer.momentum = 0.9;
     if (run.optimizer.momentum > 0 && one_in(2)) run.optimizer.nesterov = true;
@@ -126,7 +126,7 @@ class Drawer {
 
   // Sometimes wraps the drawn code in low-rank sketches.
   void draw_layers() {
-    core::ps::CoordinatorOptions& run = scenario_.run;
+    parameter_server::CoordinatorOptions& run = scenario_.run;
     if (run.code.empty() || run.code.starts_with("approximate") || rng_.chance(1, 2)) return;
     constexpr const char* kOptions[] = {"rank=auto", "rank=1", "rank=2"};
     run.code = cat("lowrank(", run.code, "),", kOptions[rng_.below(std::size(kOptions))]);
@@ -389,7 +389,7 @@ TestScenario draw_scenario(std::uint64_t seed) {
 }
 
 std::string describe(const TestScenario& scenario) {
-  const core::ps::CoordinatorOptions& run = scenario.run;
+  const parameter_server::CoordinatorOptions& run = scenario.run;
   const std::string script =
       !scenario.script
           ? ""

@@ -9,13 +9,13 @@
 namespace paceline::sim {
 
 void run_as_script(TestScenario& scenario, ScriptOptions script) {
-  core::ps::CoordinatorOptions& run = scenario.run;
+  parameter_server::CoordinatorOptions& run = scenario.run;
   script.lr = static_cast<float>(run.lr);
   script.optimizer = std::exchange(run.optimizer, {});
   scenario.dataset_size =
       (scenario.dataset_size + script.positions - 1) / script.positions * script.positions;
   scenario.script = std::move(script);
-  run.stream_unit = core::ps::StreamUnit::Batches;
+  run.stream_unit = parameter_server::StreamUnit::Batches;
   run.samples = 0;
   run.batch_size = 1;
   run.lr = 1;
@@ -30,7 +30,7 @@ Script::Script(const TestScenario& scenario, std::uint32_t rank, core::GradientS
     : options_(*scenario.script), trainer_(source, scenario.dataset_size), info_(trainer_.info()) {
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
   info_.reads_ahead = options_.reads_ahead;
-  info_.optimizer_configs = {core::ps::to_protocol(options_.optimizer)};
+  info_.optimizer_configs = {parameter_server::to_protocol(options_.optimizer)};
   info_.start = cat(R"({"epoch": 0, "step": 0, "batch_size": null, "batch_positions": )",
                     options_.positions, "}");
   info_.max_steps = options_.max_steps;
@@ -60,9 +60,9 @@ void Script::initial_parameters(std::span<float> parameters) {
   trainer_.initial_parameters(parameters);
 }
 
-Result<core::ps::BatchResult> Script::compute_gradient(const core::ps::BatchRequest& batch,
-                                                       core::ps::ConstShards parameters,
-                                                       core::ps::Shards gradient) {
+Result<parameter_server::BatchResult> Script::compute_gradient(
+    const parameter_server::BatchRequest& batch, parameter_server::ConstShards parameters,
+    parameter_server::Shards gradient) {
   PACELINE_CHECK(batch.begin % options_.positions + batch.count <= options_.positions,
                  "a script trains one batch at a time");
   ++trained_;

@@ -16,7 +16,7 @@ namespace paceline::sim {
 //   (4) it ends by itself, and computes nothing from then on.
 // A real script blocks inside the Trainer's calls. Virtual time cannot block, so the cluster asks
 // can_begin() and ends_before() first.
-class Script final : public core::ps::Trainer {
+class Script final : public parameter_server::Trainer {
  public:
   // The scenario has a script. The scenario and the source outlive this object.
   Script(const TestScenario& scenario, std::uint32_t rank, core::GradientSource& source);
@@ -27,17 +27,17 @@ class Script final : public core::ps::Trainer {
   void end() { has_ended_ = true; }
   bool has_ended() const { return has_ended_; }
 
-  const core::ps::TrainerInfo& info() const override { return info_; }
+  const parameter_server::TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
-  Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
-                                                 core::ps::ConstShards parameters,
-                                                 core::ps::Shards gradient) override;
+  Result<parameter_server::BatchResult> compute_gradient(
+      const parameter_server::BatchRequest& batch, parameter_server::ConstShards parameters,
+      parameter_server::Shards gradient) override;
 
  private:
   const ScriptOptions& options_;
   std::optional<std::uint64_t> breaks_after_;
-  core::ps::ModelTrainer trainer_;
-  core::ps::TrainerInfo info_;
+  parameter_server::ModelTrainer trainer_;
+  parameter_server::TrainerInfo info_;
   std::uint64_t trained_ = 0;  // batches
   bool has_ended_ = false;
 };

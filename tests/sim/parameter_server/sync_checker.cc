@@ -11,7 +11,7 @@ bool goes_on(const sync::Decision& decision, WorkerId id) {
   return std::ranges::find(decision.release, id) != decision.release.end();
 }
 
-std::string check_applied_at_once(const core::ps::DecisionLine& line) {
+std::string check_applied_at_once(const parameter_server::DecisionLine& line) {
   const std::vector<sync::Apply>& updates = line.decision.apply;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr) return updates.empty() ? "" : "an update without a push";
@@ -33,7 +33,7 @@ SyncChecker::SyncChecker(const std::string& spec, std::shared_ptr<const CheckedC
   high_ = parse_uint(parts.back()).value_or(0);
 }
 
-std::string SyncChecker::check(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check(const parameter_server::DecisionLine& line) {
   std::string wrong = check_event(line);
   const bool is_quorum = name_ == "k_sync" || name_ == "backup";
   if (wrong.empty() && code_) {
@@ -80,7 +80,7 @@ std::string SyncChecker::check_cancel(const sync::Decision& decision) {
 
 // Checks k_sync and backup. The superstep's pushes become one update as soon as there are enough.
 // k_sync cancels the late workers, and backup drops their pushes.
-std::string SyncChecker::check_quorum(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_quorum(const parameter_server::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed != nullptr && workers_.at(pushed->push.worker).superstep < superstep_) {
@@ -118,7 +118,7 @@ bool SyncChecker::can_decode(const std::set<PushId>& pushes) const {
 }
 
 // A superstep closes with the push that makes it decodable. The late workers are cancelled.
-std::string SyncChecker::check_coded(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_coded(const parameter_server::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr) {
@@ -147,7 +147,7 @@ std::string SyncChecker::check_coded(const core::ps::DecisionLine& line) {
   return {};
 }
 
-std::string SyncChecker::check_event(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_event(const parameter_server::DecisionLine& line) {
   if (const auto* joined = std::get_if<sync::Joined>(&line.event.what)) {
     if (workers_.contains(joined->worker)) return cat("worker ", joined->worker, " joins twice");
     const Step clock = workers_.empty() ? 0 : min_clock();
@@ -213,7 +213,7 @@ std::string SyncChecker::check_barrier(const sync::Decision& decision) {
 // A superstep has a batch for each worker that is in the run or may come back. A waiting worker
 // takes a missing batch. When no batch is missing and nobody computes, the pushes become one update
 // and every worker goes on.
-std::string SyncChecker::check_bsp(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_bsp(const parameter_server::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what))
     buffer_.insert(pushed->push);
@@ -247,7 +247,7 @@ std::string SyncChecker::check_bsp(const core::ps::DecisionLine& line) {
   return decision.release == waiting ? std::string() : "others go on than those who should";
 }
 
-std::string SyncChecker::check_elastic(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_elastic(const parameter_server::DecisionLine& line) {
   const sync::Decision& decision = line.decision;
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what)) {
     Worker& worker = workers_.at(pushed->push.worker);
@@ -304,7 +304,7 @@ void SyncChecker::note_update(WorkerId from) {
 }
 
 // Under dssp, no running step misses more than high + 1 updates of any other worker.
-std::string SyncChecker::check_lead(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_lead(const parameter_server::DecisionLine& line) {
   if (const auto* pushed = std::get_if<sync::Pushed>(&line.event.what)) {
     note_update(pushed->push.worker);
   }
@@ -321,7 +321,7 @@ std::string SyncChecker::check_lead(const core::ps::DecisionLine& line) {
   return check_applied_at_once(line);
 }
 
-std::string SyncChecker::check_ringmaster(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_ringmaster(const parameter_server::DecisionLine& line) {
   const auto* pushed = std::get_if<sync::Pushed>(&line.event.what);
   if (pushed == nullptr) return check_applied_at_once(line);
   const PushId& push = pushed->push;
@@ -338,7 +338,7 @@ std::string SyncChecker::check_ringmaster(const core::ps::DecisionLine& line) {
 }
 
 // Under asp, ssp and dssp_literal, the gap to the slowest worker decides who may go on.
-std::string SyncChecker::check_gap(const core::ps::DecisionLine& line) {
+std::string SyncChecker::check_gap(const parameter_server::DecisionLine& line) {
   for (const auto& [id, worker] : workers_) {
     const Step gap = worker.clock - min_clock();
     if (name_ == "ssp" && gap > low_ + 1) return cat("worker ", id, " is ", gap, " steps ahead");

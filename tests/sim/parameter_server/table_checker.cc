@@ -28,16 +28,16 @@ std::map<std::uint64_t, float> sums_of(std::span<const core::Table> tables,
 
 }  // namespace
 
-class TableChecker::WatchedTrainer final : public core::ps::Trainer {
+class TableChecker::WatchedTrainer final : public parameter_server::Trainer {
  public:
   WatchedTrainer(std::unique_ptr<Trainer> trainer, Worker& worker)
       : trainer_(std::move(trainer)), worker_(worker) {}
 
-  const core::ps::TrainerInfo& info() const override { return trainer_->info(); }
+  const parameter_server::TrainerInfo& info() const override { return trainer_->info(); }
   void initial_parameters(std::span<float> all) override { trainer_->initial_parameters(all); }
-  Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
-                                                 core::ps::ConstShards parameters,
-                                                 core::ps::Shards gradient) override {
+  Result<parameter_server::BatchResult> compute_gradient(
+      const parameter_server::BatchRequest& batch, parameter_server::ConstShards parameters,
+      parameter_server::Shards gradient) override {
     std::span<float> rest = worker_.copy;
     for (const core::Table& table : batch.tables) {
       const auto patch = [&](std::uint32_t row) {
@@ -62,8 +62,8 @@ TableChecker::TableChecker(std::vector<Tensor> tensors)
 
 // ---- workers ----
 
-std::unique_ptr<core::ps::Trainer> TableChecker::watch(Pid worker,
-                                                       std::unique_ptr<core::ps::Trainer> trainer) {
+std::unique_ptr<parameter_server::Trainer> TableChecker::watch(
+    Pid worker, std::unique_ptr<parameter_server::Trainer> trainer) {
   workers_[worker].copy.resize(float_count(tensors_) - dense_count_);
   return std::make_unique<WatchedTrainer>(std::move(trainer), workers_[worker]);
 }

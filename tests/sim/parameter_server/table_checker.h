@@ -25,7 +25,8 @@ class TableChecker {
 
   // ---- workers
   // The result keeps its own copy of the tables, as a script does. This checker must outlive it.
-  std::unique_ptr<core::ps::Trainer> watch(Pid worker, std::unique_ptr<core::ps::Trainer> trainer);
+  std::unique_ptr<parameter_server::Trainer> watch(
+      Pid worker, std::unique_ptr<parameter_server::Trainer> trainer);
   std::string computes(Pid worker, const core::Compute& compute);
   std::string computed(Pid worker);
   // Returns true if the worker has asked for its rows again since the last call.

@@ -58,8 +58,8 @@ void UpdateChecker::cut_shards() {
   const std::uint32_t servers = scenario_.run.servers;
   // With too many servers the run makes no update, and asks for fewer.
   const bool cuts_between = is_low_rank_ && source_.tensors().size() >= servers;
-  cuts_ = cuts_between ? core::ps::cut_between(source_.tensors(), servers)
-                       : core::ps::cut_between_rows(source_.tensors(), servers);
+  cuts_ = cuts_between ? parameter_server::cut_between(source_.tensors(), servers)
+                       : parameter_server::cut_between_rows(source_.tensors(), servers);
   decided_.assign(servers, 0);
 }
 
@@ -75,7 +75,7 @@ std::span<const float> UpdateChecker::dense_of(const std::vector<float>& paramet
 }
 
 std::vector<ShardPart> UpdateChecker::parts_of(std::uint32_t server) const {
-  return core::ps::parts_in(source_.tensors(), cuts_[server], cuts_[server + 1]);
+  return parameter_server::parts_in(source_.tensors(), cuts_[server], cuts_[server + 1]);
 }
 
 // ---- leases ----
@@ -228,8 +228,8 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
   if (step.is_void && is_quantized(message.compression.type)) return {};  // Its shards may be gone.
   HeapPool pool;
   const auto parts = step.is_void ? std::vector<ShardPart>() : parts_of(server);
-  const Payload dense = core::ps::split_payload(payload, message.row_bytes).dense;
-  const auto gradient = core::ps::decode_push(message.compression, dense, parts, pool);
+  const Payload dense = parameter_server::split_payload(payload, message.row_bytes).dense;
+  const auto gradient = parameter_server::decode_push(message.compression, dense, parts, pool);
   if (!gradient) return cat("invariant 2: ", to_string(gradient.error()));
   Payload& kept = step.gradient[server];
   if (kept && !same_bits(floats(kept), floats(*gradient))) {
@@ -396,7 +396,7 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
       if (push.worker == worker && push >= open) open = {worker, push.incarnation, push.step + 1};
     }
     for (const protocol::Recipient& recipient : decide.recipients) {
-      if (recipient.node == worker_node(worker)) open = core::ps::push_of(recipient);
+      if (recipient.node == worker_node(worker)) open = parameter_server::push_of(recipient);
     }
   }
   if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
@@ -409,7 +409,7 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
   dropped_.erase(open);
   if (code_) return {};
   Stream& stream = streams_.at({worker, incarnation});
-  const std::uint64_t end = core::ps::end_of(in_flight.samples);
+  const std::uint64_t end = parameter_server::end_of(in_flight.samples);
   if (end > stream.positions.size())
     return cat("invariant 6: worker ", worker, " has samples of nobody");
   stream.positions.resize(end);
@@ -730,7 +730,7 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
   const auto version = versions_.find(head.version);
   if (version == versions_.end()) return cat("invariant 2: there is no version ", head.version);
   tables_.served(head, cuts_[server], shard_of(version->second, server));
-  const Payload values = core::ps::split_payload(payload, head.rows.bytes).dense;
+  const Payload values = parameter_server::split_payload(payload, head.rows.bytes).dense;
   const std::span<const float> sent = floats(values);  // A checkpoint adds the optimizer's state.
   const std::span<const float> exact =
       head.rows.bytes > 0 ? dense_of(version->second, server) : shard_of(version->second, server);
@@ -743,7 +743,7 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
   return views_.served({cuts_[server], exact}, parts_of(server), head, values);
 }
 
-std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t index) {
+std::string UpdateChecker::stepped(const parameter_server::Server& server, std::uint32_t index) {
   const std::uint64_t decided = server.decided();
   if (decided == decided_[index]) return {};
   if (decided < decided_[index]) return cat("invariant 2: server ", index, " goes back");
@@ -765,7 +765,7 @@ std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t
 
 // Checks invariant 7 for sketches: the server's parameters must be close to the result of the plain
 // sum. The checker then continues from the server's parameters.
-std::string UpdateChecker::adopt(const core::ps::Server& server, std::uint32_t index,
+std::string UpdateChecker::adopt(const parameter_server::Server& server, std::uint32_t index,
                                  Moment& moment) {
   const auto there = server.parameters();
   const auto here = shard_of(moment.parameters, index);

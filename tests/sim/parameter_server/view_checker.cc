@@ -45,7 +45,7 @@ std::string ViewChecker::served(Shard shard, std::span<const ShardPart> parts,
   const auto sent = floats(payload).subspan(format.has_exact ? shard.exact.size() : 0);
   std::vector<float> view(sent.begin(), sent.end());
   if (format.base != 0) {
-    const core::ps::PullCodec codec(format.compression, parts);
+    const parameter_server::PullCodec codec(format.compression, parts);
     view = numbered_.at({format.server_process, format.base});
     for (auto rest = std::as_bytes(sent); !rest.empty(); rest = rest.subspan(codec.size())) {
       const std::vector<float> before = view;

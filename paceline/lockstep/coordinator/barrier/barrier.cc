@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 void Barrier::take(WorkerId worker, const protocol::Report& report) {
   if (worker == run_.roster.main()) sync_points_.take(report);
@@ -177,7 +177,8 @@ void Barrier::announce_loss(const BestReplica& best) {
       has_garbage ? "the newer weights are corrupt" : "the workers with newer weights are lost";
   const std::string steps =
       dropped <= 1 ? "any later steps" : cat(is_estimate ? "at least " : "", dropped, " steps");
-  run_.out.log(Level::Warning, going_back(cat("step ", best.position.step), steps, why));
+  run_.out.log(core::Level::Warning,
+               core::going_back(cat("step ", best.position.step), steps, why));
 }
 
 // After its training the main script may change its model, or crash, so the run usually takes a
@@ -212,10 +213,11 @@ void Barrier::restart(const std::set<WorkerId>& workers) {
   const std::string loss = "all workers that trained were lost before the first checkpoint";
   if (!job_.script.phase.is_first())
     return run_.progress.fail(loss + " of the script's current phase. Go on with --resume",
-                              StopCause::PhaseLost);
+                              core::StopCause::PhaseLost);
   const protocol::Expelled message{.incarnation = 1, .why = loss + ", so the scripts start again"};
-  run_.out.log(Level::Warning, message.why);
-  for (const WorkerId worker : workers) scheduler_.expel(worker, FailureCause::Error, message);
+  run_.out.log(core::Level::Warning, message.why);
+  for (const WorkerId worker : workers)
+    scheduler_.expel(worker, core::FailureCause::Error, message);
 }
 
 void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
@@ -227,7 +229,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   for (const WorkerId worker : action.workers) {
     members_.restore(worker, *copy, action.needs_optimizer);
     if (run_.roster.at(worker).is_idle())
-      scheduler_.expel(worker, FailureCause::Error,
+      scheduler_.expel(worker, core::FailureCause::Error,
                        {0, "it has reported rounds that it never got"});
   }
   awaited_ = unsettled(run_.roster);
@@ -236,7 +238,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   if (!run_.progress.has_begun()) {
     scheduler_.speedup_estimator().begin();
     run_.progress.begin(run_.out.now());
-    run_.out.log(Level::Info, cat("training begins at step ", view.best->position.step));
+    run_.out.log(core::Level::Info, cat("training begins at step ", view.best->position.step));
   }
   begin_rounds(view.best->position);
 }
@@ -316,4 +318,4 @@ bool Barrier::secure(bool is_patient, bool is_ok) {
   return is_settled || run_.roster.has_main_ended();
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 #include "paceline/lockstep/coordinator/planning/scheduler.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A change of the workers or the mode needs a moment at which no replica moves. Otherwise a
 // newcomer would begin with weights that the others have left. The barrier is that moment: no round
@@ -66,4 +66,4 @@ class Barrier {
   bool has_accepted_ = false;   // It has chosen a replica before.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

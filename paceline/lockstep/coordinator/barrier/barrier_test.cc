@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::barrier_test {
+namespace paceline::lockstep::barrier_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class BarrierTest : public PartsTest {
  protected:
@@ -56,4 +56,4 @@ TEST_F(BarrierTest, NoRoundBeginsUntilAllItsWorkersHaveTheSameWeights) {
   EXPECT_EQ(sent_to<protocol::Assign>(kThird).at(0).step, 5U);
 }
 
-}  // namespace paceline::core::lockstep::barrier_test
+}  // namespace paceline::lockstep::barrier_test

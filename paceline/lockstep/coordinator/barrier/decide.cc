@@ -5,7 +5,7 @@
 #include "paceline/base/check.h"
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 using Next = BarrierAction::Kind;
@@ -357,4 +357,4 @@ EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t e
   return ends;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,7 +8,7 @@
 #include "paceline/lockstep/coordinator/barrier/sync_points.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The functions of this file decide what a barrier does next: which replica survives, who may go,
 // what the main script needs, and who gets a transfer. These are the rarest paths of a run, and a
@@ -130,4 +130,4 @@ bool is_epoch_over(const BarrierView& view);
 // Returns the idle workers that have no part, and are in an earlier epoch than the run.
 EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::decide_test {
+namespace paceline::lockstep::decide_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using Kind = BarrierAction::Kind;
 using Stage = BarrierView::Stage;
@@ -130,4 +130,4 @@ TEST_F(DecideTest, AnEndedScriptThatStaysGivesItsReplicaOnlyIfTheRunStops) {
   EXPECT_EQ(find_prompt_source(run.roster, *view.best).worker, kThird);
 }
 
-}  // namespace paceline::core::lockstep::decide_test
+}  // namespace paceline::lockstep::decide_test

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // The user hears of a delay that exceeds both of these.
@@ -109,4 +109,4 @@ SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
           run_.roster.is_remote(fastest) && !run_.roster.is_remote(main) ? ", or add -np 0" : "")};
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The main script validates, saves and perhaps stops at a sync point: the end of an epoch, or a
 // step that it names in Report::sync_step. This class tells the barrier what the main script needs
@@ -48,4 +48,4 @@ class SyncPoints {
   double delay_ = 0;  // Seconds that a faster main worker would have saved.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

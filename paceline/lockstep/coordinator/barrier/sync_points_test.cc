@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::sync_points_test {
+namespace paceline::lockstep::sync_points_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using SyncPointsTest = PartsTest;
 
@@ -25,4 +25,4 @@ TEST_F(SyncPointsTest, TheMainScriptGetsTheReplicaAndTimeWhereItValidates) {
   EXPECT_EQ(points.note(need_at(7)).value().kind, "main_absent");
 }
 
-}  // namespace paceline::core::lockstep::sync_points_test
+}  // namespace paceline::lockstep::sync_points_test

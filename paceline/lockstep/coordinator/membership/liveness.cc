@@ -8,7 +8,7 @@
 #include "paceline/core/failures.h"
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kTwoHeartbeats = 1.1;  // seconds
@@ -23,13 +23,13 @@ Liveness::Liveness(const RunState& run) : run_(run) {
     slot.is_awaited = run.machines.begins_the_run(worker) || run.options.history.term > 0;
     slot.is_gone = !slot.is_awaited;
   }
-  if (!std::ranges::all_of(run.machines.all(), &Machine::is_present))
+  if (!std::ranges::all_of(run.machines.all(), &core::Machine::is_present))
     grace_ = {run.options.timeouts.workers};
 }
 
 Time Liveness::now() const { return run_.out.now(); }
 
-void Liveness::update(const Machines::Change& change) {
+void Liveness::update(const core::Machines::Change& change) {
   slots_.resize(std::max<std::size_t>(run_.machines.ranks(), run_.stats.workers.size()));
   run_.metrics.resize(slots_.size());
   for (const WorkerId worker : change.gone) {
@@ -54,11 +54,12 @@ void Liveness::enroll(WorkerId worker, std::uint64_t process_id) {
   slot.is_gone = false;
 }
 
-void Liveness::remove(WorkerId id, std::optional<Failure> failure) {
+void Liveness::remove(WorkerId id, std::optional<core::Failure> failure) {
   Slot& slot = slots_[id.value];
   const Member& member = run_.roster.at(id);
   const bool is_remote = run_.roster.is_remote(id);
-  if (member.state == MemberState::Late && failure && failure->cause == FailureCause::Connection)
+  if (member.state == MemberState::Late && failure &&
+      failure->cause == core::FailureCause::Connection)
     slot.absence = {*failure, member.script.process_id};
   slot.is_awaited = slot.is_awaited && failure && !is_remote;
   slot.is_gone = slot.is_gone || (!failure && is_remote);
@@ -72,13 +73,13 @@ void Liveness::give_up(WorkerId worker) {
 }
 
 // The agent tells the user of processes that end, but it does not see those of other hosts.
-void Liveness::note(Failure failure) {
+void Liveness::note(core::Failure failure) {
   failure.at = run_.progress.has_begun() ? now() - run_.progress.started() : Time{};
   const bool is_news =
-      run_.roster.is_remote({failure.node.index}) || failure.cause == FailureCause::Silence;
-  run_.out.log(is_news ? Level::Warning : Level::Info,
+      run_.roster.is_remote({failure.node.index}) || failure.cause == core::FailureCause::Silence;
+  run_.out.log(is_news ? core::Level::Warning : core::Level::Info,
                cat(to_string(failure.node), " is out: ", failure.text),
-               topic_of(Topic::Kind::Lost, failure.node));
+               core::topic_of(core::Topic::Kind::Lost, failure.node));
   run_.metrics.count_failure(std::move(failure));
 }
 
@@ -86,27 +87,27 @@ void Liveness::count_violation(WorkerId worker) {
   if (is_banned(worker)) return;
   ++slots_[worker.value].violations;
   if (!is_banned(worker)) return;
-  run_.out.log(Level::Warning,
+  run_.out.log(core::Level::Warning,
                cat("worker ", worker, " has broken the protocol ", kMaxViolations,
                    " times, and stays out of the run",
                    run_.roster.is_remote(worker)
                        ? ". If you do not trust its machine, type `paceline remove MACHINE`"
                        : ""),
-               about(worker));
+               core::about(worker));
 }
 
-void Liveness::died(const ProcessDied& died) {
+void Liveness::died(const core::ProcessDied& died) {
   give_up({died.node.index});
   Slot& slot = slots_[died.node.index];
   slot.is_gone = !died.returns;
   slot.is_awaited = slot.is_awaited && died.returns;
   if (died.signal == 0 && died.exit_code == 0) return;
-  if (!run_.metrics.explain_failure(died)) note(failure_of(died));
+  if (!run_.metrics.explain_failure(died)) note(core::failure_of(died));
 }
 
 std::vector<WorkerId> Liveness::tick(double bytes) {
   const Roster& roster = run_.roster;
-  const bool was_frozen = !ticked_ || now() - *ticked_ > kFrozen;
+  const bool was_frozen = !ticked_ || now() - *ticked_ > core::kFrozen;
   if (!was_frozen) grace_.left -= std::min(grace_.left, now() - *ticked_);
   ticked_ = now();
   // A main script that cannot train may still validate and save, long after the others have ended.
@@ -126,10 +127,10 @@ std::vector<WorkerId> Liveness::tick(double bytes) {
     if (member.state == MemberState::Late && silence < kLongestStall) continue;
     if (silence > run_.options.timeouts.silence) found.push_back(worker);
     if (std::exchange(slot.is_named, silence > kNameSilence) || !slot.is_named) continue;
-    run_.out.log(Level::Warning,
+    run_.out.log(core::Level::Warning,
                  cat("worker ", worker, " has been silent for ",
                      fixed(to_seconds(now() - slot.heard), 0), " s"),
-                 topic_of(Topic::Kind::Silent, worker_node(worker)));
+                 core::topic_of(core::Topic::Kind::Silent, worker_node(worker)));
   }
   return found;
 }
@@ -158,11 +159,11 @@ bool Liveness::is_deserted() const {
 bool Liveness::await_lost_machine() {
   if (grace_.left == Duration{}) return false;
   if (!std::exchange(grace_.is_announced, true)) {
-    run_.out.log(Level::Warning,
+    run_.out.log(core::Level::Warning,
                  cat("the machines that are left cannot go on; waiting up to ",
                      fixed(to_seconds(grace_.left), 0), " s for a lost one to come back"));
   }
   return true;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

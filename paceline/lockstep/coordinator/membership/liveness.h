@@ -6,7 +6,7 @@
 
 #include "paceline/lockstep/coordinator/membership/roster.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct RunState;
 
@@ -40,13 +40,14 @@ class Liveness {
   Time deserted_since() const { return last_present_; }
   void restart_clock() { last_present_ = now(); }  // of deserted_since()
 
-  void update(const Machines::Change& change);  // The workers that are gone are removed already.
+  void update(
+      const core::Machines::Change& change);  // The workers that are gone are removed already.
   void enroll(WorkerId worker, std::uint64_t process_id);
   void heard(WorkerId worker) { slots_[worker.value].heard = now(); }
-  void remove(WorkerId member, std::optional<Failure> failure);
+  void remove(WorkerId member, std::optional<core::Failure> failure);
   void give_up(WorkerId worker);  // Notes the failure of a straggler that has lost its link.
-  void died(const ProcessDied& died);
-  void note(Failure failure);             // remove() and died() call this themselves.
+  void died(const core::ProcessDied& died);
+  void note(core::Failure failure);       // remove() and died() call this themselves.
   void count_violation(WorkerId worker);  // Its message was unreadable, or did not fit the run.
   void stop_awaiting(WorkerId worker) { slots_[worker.value].is_awaited = false; }
   // Returns the workers that have said nothing for too long. They may be sending `bytes` bytes.
@@ -61,7 +62,7 @@ class Liveness {
   // A long stall of a machine breaks its links. That is not a failure if the same process comes
   // back.
   struct Absence {
-    Failure failure;
+    core::Failure failure;
     std::uint64_t process_id = 0;
   };
   struct Slot {
@@ -84,4 +85,4 @@ class Liveness {
   } grace_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

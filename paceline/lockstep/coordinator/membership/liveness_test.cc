@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::liveness_test {
+namespace paceline::lockstep::liveness_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using LivenessTest = PartsTest;
 
@@ -12,8 +12,8 @@ TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeB
   for (const std::uint64_t process : {1U, 1U, 2U}) {
     enroll(kSecond, {.process_id = process});
     roster.apply(kSecond, MemberEvent::MarkLate);
-    run.liveness.remove(kSecond,
-                        Failure{.node = worker_node(kSecond), .cause = FailureCause::Connection});
+    run.liveness.remove(kSecond, core::Failure{.node = worker_node(kSecond),
+                                               .cause = core::FailureCause::Connection});
     roster.remove(kSecond);
     run.liveness.tick(0);
     EXPECT_EQ(run.stats.failures.size(), process - 1);
@@ -23,4 +23,4 @@ TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeB
   EXPECT_EQ(run.stats.failures.size(), 2U);
 }
 
-}  // namespace paceline::core::lockstep::liveness_test
+}  // namespace paceline::lockstep::liveness_test

@@ -2,26 +2,27 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 void Membership::enroll(WorkerId worker, const protocol::Enroll& script) {
   run_.liveness.enroll(worker, script.process_id);
   roster_.add(worker, script);
   run_.step_times.enroll(worker);
   run_.metrics.set_state(worker, Metrics::State::Waiting);
-  run_.out.log(Level::Info, cat("worker ", worker, " is in"));
+  run_.out.log(core::Level::Info, cat("worker ", worker, " is in"));
   if (!roster_.is_remote(worker)) return run_.links.add_local(worker);
   // Probing a long link takes seconds, in which the worker could not train. But the host has
   // measured the path to the first leader, which a later coordinator may not be on.
-  const Machine* const host = run_.options.history.term == 0 ? run_.machines.of(worker) : nullptr;
-  if (host != nullptr && host->round_trip >= kLongRoundTrip && host->bytes_per_second > 0)
+  const core::Machine* const host =
+      run_.options.history.term == 0 ? run_.machines.of(worker) : nullptr;
+  if (host != nullptr && host->round_trip >= core::kLongRoundTrip && host->bytes_per_second > 0)
     return run_.links.add_measured(worker, *host);
   // Links are usually probed one at a time. But the run stands still while it awaits this worker,
   // as after a change of coordinator, so its probe starts at once.
   run_.links.measure(worker, run_.liveness.is_awaited(worker));
 }
 
-void Membership::remove(WorkerId id, std::optional<Failure> failure) {
+void Membership::remove(WorkerId id, std::optional<core::Failure> failure) {
   const Member& member = roster_.at(id);
   // The summary names the workers that were idle until the end.
   const bool has_stayed = !failure && member.has_ended() && member.report->is_sound;
@@ -95,8 +96,8 @@ std::vector<WorkerId> Membership::follow_guard() {
 void Membership::mark_late(WorkerId straggler) {
   roster_.apply(straggler, MemberEvent::MarkLate);
   run_.out.send(worker_node(straggler), protocol::RollCall{new_round(straggler)});
-  run_.out.log(Level::Info, cat("worker ", straggler, " is late at step ", run_.progress.step(),
-                                ", and the others go on without it"));
+  run_.out.log(core::Level::Info, cat("worker ", straggler, " is late at step ",
+                                      run_.progress.step(), ", and the others go on without it"));
 }
 
 void Membership::recall(const std::set<WorkerId>& workers) {
@@ -121,8 +122,8 @@ void Membership::join(WorkerId worker, WorkerId source) {
 // The transfer depends on what the worker has now, so the roster changes after it.
 std::uint64_t Membership::restore(WorkerId worker, const Replica& replica, bool needs_optimizer) {
   if (run_.progress.has_begun()) {
-    run_.out.log(Level::Info, cat("worker ", worker, " gets a state transfer, because ",
-                                  replication_.replay.obstacle(worker)));
+    run_.out.log(core::Level::Info, cat("worker ", worker, " gets a state transfer, because ",
+                                        replication_.replay.obstacle(worker)));
   }
   const std::uint64_t round = run_.progress.next_round();
   replication_.transfers.send(worker, replica, needs_optimizer, round);
@@ -162,4 +163,4 @@ void Membership::serve_joiner(WorkerId worker, CatchUpStep step) {
   roster_.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

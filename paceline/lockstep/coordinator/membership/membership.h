@@ -2,7 +2,7 @@
 
 #include "paceline/lockstep/coordinator/recovery/catch_up.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Makes every change to the roster. Most changes have consequences: a worker must hear of them, a
 // transfer begins or ends, or the copies of a replica become worthless. If each part edited the
@@ -18,7 +18,7 @@ class Membership {
   // ---- coming and going
   void enroll(WorkerId worker, const protocol::Enroll& script);
   void mark_leaving(WorkerId member) { roster_.edit(member).is_leaving = true; }
-  void remove(WorkerId member, std::optional<Failure> failure);  // Null: it leaves in order.
+  void remove(WorkerId member, std::optional<core::Failure> failure);  // Null: it leaves in order.
 
   // ---- orders and reports
   void assign(WorkerId member, protocol::Assign round);
@@ -58,4 +58,4 @@ class Membership {
   Replication& replication_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::membership_test {
+namespace paceline::lockstep::membership_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class MembershipTest : public PartsTest {
  protected:
@@ -42,4 +42,4 @@ TEST_F(MembershipTest, TheSnapshotOfACondemnedReplicaIsDropped) {
   EXPECT_FALSE(snapshots.replica());
 }
 
-}  // namespace paceline::core::lockstep::membership_test
+}  // namespace paceline::lockstep::membership_test

@@ -5,7 +5,7 @@
 #include "paceline/base/check.h"
 #include "paceline/lockstep/planner/choice.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A script that passes an epoch without training it has no replica of the run.
 bool Member::has_replica() const {
@@ -101,4 +101,4 @@ std::uint64_t Roster::assign(WorkerId member, std::uint64_t round) {
   return edit(member).assigned = round;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

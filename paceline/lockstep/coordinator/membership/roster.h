@@ -9,7 +9,7 @@
 #include "paceline/core/machines.h"
 #include "paceline/protocol/lockstep_messages.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The epoch in EpochOver once the scripts that trained have ended.
 inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
@@ -83,7 +83,7 @@ using EpochEnds = std::vector<std::pair<WorkerId, std::uint64_t>>;
 // Invariants: (1) a state changes only by the table; (2) a worker's rounds are numbered upwards.
 class Roster {
  public:
-  explicit Roster(const Machines& machines) : machines_(machines) {}
+  explicit Roster(const core::Machines& machines) : machines_(machines) {}
 
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
@@ -103,8 +103,8 @@ class Roster {
   Member& edit(WorkerId member) { return const_cast<Member&>(at(member)); }
 
  private:
-  const Machines& machines_;
+  const core::Machines& machines_;
   std::map<WorkerId, Member> members_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // Shortest timeout. A busy operating system may keep a healthy process from its core for this long.
@@ -57,7 +57,8 @@ bool Stragglers::is_overdue(std::optional<Wait> wait) {
   }
   const Time deadline = timer_->deadline.value_or(earliest);
   if (now >= deadline) return true;
-  if (wakes_ <= now || deadline < wakes_) run_.out.emit(SetTimer{TimerId::Wake, wakes_ = deadline});
+  if (wakes_ <= now || deadline < wakes_)
+    run_.out.emit(core::SetTimer{core::TimerId::Wake, wakes_ = deadline});
   return false;
 }
 
@@ -174,7 +175,7 @@ void Stragglers::begin_stall(const Wait& wait) {
   PACELINE_CHECK(!wait.awaited.empty(), "somebody is late");
   const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
   expiry_ = {since + kJitterLifetime, run_.progress.step() + kJitterSteps};
-  Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
+  core::Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
   const Duration lost_work = wait.is_in_step ? from_seconds(longest_work(wait)) : Duration{};
   stall.cost = (now - since + lost_work) / std::ssize(wait.awaited);
   for (const auto& [worker, worked] : wait.ready) {
@@ -219,4 +220,4 @@ std::set<WorkerId> Stragglers::late() const {
   return found;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 
 #include "paceline/lockstep/coordinator/recovery/catch_up.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A moment in which the `ready` workers could go on, but wait for the `awaited` ones.
 struct Wait {
@@ -94,4 +94,4 @@ class Stragglers {
   std::map<WorkerId, Record> records_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::stragglers_test {
+namespace paceline::lockstep::stragglers_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class StragglersTest : public PartsTest {
  protected:
@@ -57,4 +57,4 @@ TEST_F(StragglersTest, ANearMissLengthensTheWaitsOnlyForAWhile) {
   EXPECT_TRUE(is_late_after(seconds(1)));
 }
 
-}  // namespace paceline::core::lockstep::stragglers_test
+}  // namespace paceline::lockstep::stragglers_test

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // Factor in favour of the main worker when the trainer is chosen. The user sees the main script's
@@ -30,7 +30,7 @@ bool has_costly_audits(const Plan& plan, const protocol::Enroll& script) {
 }
 
 // Whether a takeover has ended the sharing before an audit could cover the last shared steps.
-bool is_cut_off(const LockstepStats& stats, const AuditSchedule& schedule) {
+bool is_cut_off(const core::LockstepStats& stats, const AuditSchedule& schedule) {
   const std::optional<protocol::Range>& shared = stats.audits.shared;
   return shared && !schedule.covers(shared->begin + shared->count) && !stats.stalls.empty() &&
          stats.stalls.back().step >= shared->begin;
@@ -355,4 +355,4 @@ bool Audits::cancel_background() {
   return was_background;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,7 +8,7 @@
 #include "paceline/lockstep/audit/schedule.h"
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Shared steps are those of one machine only if the parts of a batch add up to the whole, and if
 // all scripts compute alike. Nobody can tell that from a script, so the run measures it (ADR 26).
@@ -74,7 +74,7 @@ class Audits {
 
   RunState& run_;
   const Job& job_;
-  const AuditStats& stats_ = run_.stats.lockstep->audits;
+  const core::AuditStats& stats_ = run_.stats.lockstep->audits;
   AuditSchedule schedule_;
   AuditJudge judge_;
   std::optional<AuditAttempt> attempt_;
@@ -82,4 +82,4 @@ class Audits {
   Time began_{};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The main worker makes no dry runs, because its script would print their losses.
 bool DryRuns::can_calibrate(WorkerId member) const {
@@ -29,7 +29,7 @@ void DryRuns::calibrate(WorkerId member) {
   const Tasks tasks{{0, {0, small}}, {1, {0, large}}, {2, {0, small}}};
   expect(member, std::nullopt, tasks);
   run_.out.send(worker_node(member), protocol::Calibrate{tasks, run_.progress.rule()});
-  run_.out.log(Level::Info, cat("worker ", member, " warms up while the others train"));
+  run_.out.log(core::Level::Info, cat("worker ", member, " warms up while the others train"));
   if (run_.stats_of(member).state != Metrics::State::Idle)
     run_.metrics.set_state(member, Metrics::State::CatchingUp);
 }
@@ -117,4 +117,4 @@ bool DryRuns::holds_barrier(std::uint64_t step) const {
   });
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,7 +8,7 @@
 
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // A dry run is a forward and backward pass that changes nothing. A worker makes it while the others
 // train, so a slow worker delays nobody. Three small dry runs calibrate a newcomer: they warm it up
@@ -63,4 +63,4 @@ class DryRuns {
   std::set<WorkerId> calibrated_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

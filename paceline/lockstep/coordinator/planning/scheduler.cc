@@ -9,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kMinStepsLeft = 200;
@@ -190,16 +190,17 @@ void Scheduler::drop(WorkerId worker) {
   replication_.snapshots.forget(worker);
 }
 
-void Scheduler::remove(WorkerId member, std::optional<Failure> failure) {
+void Scheduler::remove(WorkerId member, std::optional<core::Failure> failure) {
   members_.remove(member, std::move(failure));
   audits_.forget(member);
   dry_runs_.forget(member);
   drop(member);
 }
 
-void Scheduler::expel(WorkerId member, FailureCause cause, const protocol::Expelled& message) {
+void Scheduler::expel(WorkerId member, core::FailureCause cause,
+                      const protocol::Expelled& message) {
   run_.out.send(worker_node(member), message);
-  remove(member, failure_of(worker_node(member), cause, message.why));
+  remove(member, core::failure_of(worker_node(member), cause, message.why));
 }
 
 void Scheduler::remove_dropouts() {
@@ -591,7 +592,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
                   way_to_share(job_.script, planner_input_.user, run_.findings.suits_servers()));
   }
   run_.metrics.set_reason(std::move(reason));
-  if (is_news) run_.out.log(Level::Info, run_.stats.lockstep->reason);
+  if (is_news) run_.out.log(core::Level::Info, run_.stats.lockstep->reason);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -11,7 +11,7 @@
 #include "paceline/lockstep/coordinator/planning/speedup_estimator.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Keeps the plan. Speeds and links change during a run, so a plan from the start would soon make
 // fast workers wait. The scheduler tells the planner what the run has measured, and assigns round
@@ -55,8 +55,8 @@ class Scheduler {
 
   void note_newcomer() { gain_check_.forget_losses(); }
   void drop(WorkerId worker);  // The worker loses its rounds.
-  void remove(WorkerId member, std::optional<Failure> failure);
-  void expel(WorkerId member, FailureCause cause, const protocol::Expelled& message);
+  void remove(WorkerId member, std::optional<core::Failure> failure);
+  void expel(WorkerId member, core::FailureCause cause, const protocol::Expelled& message);
   void remove_dropouts();  // from the plan
 
   // Assigns further rounds, with steps before `until`.
@@ -123,4 +123,4 @@ class Scheduler {
   } explained_;  // What the user was told.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::scheduler_test {
+namespace paceline::lockstep::scheduler_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class SchedulerTest : public PartsTest {
  protected:
@@ -110,4 +110,4 @@ TEST_F(SchedulerTest, ABackgroundAuditMayUseTheWorkersOfTheLastPlan) {
   EXPECT_EQ(run.stats.lockstep->audits.doubt, "");
 }
 
-}  // namespace paceline::core::lockstep::scheduler_test
+}  // namespace paceline::lockstep::scheduler_test

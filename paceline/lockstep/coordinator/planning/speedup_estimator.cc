@@ -7,7 +7,7 @@
 #include "paceline/lockstep/coordinator/rounds/round_rules.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 void SpeedupEstimator::begin() {
   if (run_.progress.new_batches() > 0 || run_.progress.started() != Time{}) return;
@@ -72,7 +72,7 @@ void SpeedupEstimator::update(const PlannerInput& input, std::span<const Candida
 
 // No run beats the sum of its workers' speeds. If it seems to, the time alone is too long.
 void SpeedupEstimator::publish() {
-  RunTimes times = times_;
+  core::RunTimes times = times_;
   times.run = times.start + run_.progress.seconds();
   if (times.ideal > times.run) {
     times.alone *= times.run / times.ideal;
@@ -82,4 +82,4 @@ void SpeedupEstimator::publish() {
   run_.metrics.set_times(times, is_known ? std::optional(times.alone / times.run) : std::nullopt);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 struct ClosedRound;
 
@@ -27,11 +27,11 @@ class SpeedupEstimator {
   void publish();
 
   const RunState& run_;
-  RunTimes times_ = run_.stats.lockstep->times;
+  core::RunTimes times_ = run_.stats.lockstep->times;
   std::optional<Time> asked_;  // The main script's request for its first batch.
   Time counted_{};             // End of the last round, or of the last work between two rounds.
   double main_speed_ = 1;      // Relative to the fastest worker.
   double all_speeds_ = 1;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

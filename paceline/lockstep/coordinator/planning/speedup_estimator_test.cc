@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/coordinator/rounds/round_rules.h"
 
-namespace paceline::core::lockstep::speedup_estimator_test {
+namespace paceline::lockstep::speedup_estimator_test {
 
 using std::chrono::seconds;
 
@@ -35,10 +35,10 @@ struct Estimate : ::testing::Test {
   }
 
   HeapPool pool;
-  Outputs outputs;
+  core::Outputs outputs;
   RunState run{{.workers = 2}, pool};
   SpeedupEstimator estimator{run};
-  const RunTimes& times = run.stats.lockstep->times;
+  const core::RunTimes& times = run.stats.lockstep->times;
   std::uint64_t step = 0;
   std::vector<Candidate> workers{{.id = kMain, .time = {{0, 0.1}}, .capacity = 12, .is_main = true},
                                  {.id = kSecond, .time = {{0, 0.1}}}};
@@ -66,4 +66,4 @@ TEST_F(Estimate, TheClaimIsAtMostTheSumOfTheSpeeds) {
   EXPECT_NEAR(run.stats.lockstep->speedup.value(), 1.5, 1e-6);
 }
 
-}  // namespace paceline::core::lockstep::speedup_estimator_test
+}  // namespace paceline::lockstep::speedup_estimator_test

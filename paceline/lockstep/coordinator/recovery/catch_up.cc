@@ -7,7 +7,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr std::size_t kReplayWindow = 3;  // Maximum number of rounds on their way to a follower.
@@ -155,8 +155,9 @@ void Replayer::follow(WorkerId worker) {
   PACELINE_CHECK(can_follow(worker), "a worker that has failed to follow gets a copy");
   const Follower& follower = followers_[worker] = {replay_start(worker)};
   run_.metrics.set_state(worker, Metrics::State::CatchingUp);
-  run_.out.log(Level::Info, cat("worker ", worker, " catches up from ",
-                                follower.replica ? "the means that it has missed" : "a copy"));
+  run_.out.log(core::Level::Info,
+               cat("worker ", worker, " catches up from ",
+                   follower.replica ? "the means that it has missed" : "a copy"));
 }
 
 CatchUpStep Replayer::next(WorkerId id) {
@@ -205,4 +206,4 @@ void Replayer::send_step(WorkerId follower, std::uint64_t round) {
   run_.metrics.count_replayed_step(follower);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -9,7 +9,7 @@
 #include "paceline/lockstep/coordinator/recovery/joiners.h"
 #include "paceline/lockstep/coordinator/recovery/journal.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Brings a straggler up to date after synchronous steps, while the others train. Such a worker is
 // called a follower. For example, it has stalled in step 10, and is back at step 14. It gets the
@@ -89,4 +89,4 @@ struct Replication {
   Joiners joiners{run, job, snapshots, merge_log};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::catch_up_test {
+namespace paceline::lockstep::catch_up_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class CatchUpTest : public PartsTest {
  protected:
@@ -24,4 +24,4 @@ TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
       << "the others follow when it has made these";
 }
 
-}  // namespace paceline::core::lockstep::catch_up_test
+}  // namespace paceline::lockstep::catch_up_test

@@ -4,7 +4,7 @@
 #include <bit>
 #include <cmath>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kFarMore = 10;
@@ -112,4 +112,4 @@ DriftCheck::Comparison DriftCheck::compare(const std::map<WorkerId, Evidence>& w
   return comparison;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

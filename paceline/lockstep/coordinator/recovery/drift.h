@@ -7,7 +7,7 @@
 
 #include "paceline/base/ids.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Distance of a worker's weights from the majority's, relative to their norm.
 struct Drift {
@@ -46,4 +46,4 @@ class DriftCheck {
   std::uint64_t equal_steps_ = 0;  // since the last unequal one
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::drift_test {
+namespace paceline::lockstep::drift_test {
 
-using namespace testing;
+using namespace core::testing;
 
 TEST(DriftCheck, CopiesOnlyIfThePrecisionAndThePriceJustifyIt) {
   const auto drift_to = [](float weight) {
@@ -35,4 +35,4 @@ TEST(DriftCheck, FindsScriptsThatScaleTheMeanDifferently) {
   EXPECT_FALSE(differs(1.1)) << "those steps were long ago";
 }
 
-}  // namespace paceline::core::lockstep::drift_test
+}  // namespace paceline::lockstep::drift_test

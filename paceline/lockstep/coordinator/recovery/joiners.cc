@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <set>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kShortCopy = 0.1;      // Seconds that are not worth a second barrier.
@@ -114,4 +114,4 @@ void Joiners::leave_room(Plan& plan) const {
   }
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include "paceline/lockstep/coordinator/recovery/state_transfers.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Brings the base of merges to workers that lack it, while the others train. A joiner loads the
 // snapshot of a barrier, makes these weights its base, and gets the merges since from the log. The
@@ -45,4 +45,4 @@ class Joiners {
   std::uint64_t weights_ = 0;                 // Id of the snapshot's weights.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -1,8 +1,8 @@
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::joiners_test {
+namespace paceline::lockstep::joiners_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class JoinersTest : public PartsTest {
  protected:
@@ -46,4 +46,4 @@ TEST_F(JoinersTest, ALaterJoinerWaitsForItsTurn) {
   EXPECT_TRUE(joiners.can_join(kThird, kMain));
 }
 
-}  // namespace paceline::core::lockstep::joiners_test
+}  // namespace paceline::lockstep::joiners_test

@@ -5,7 +5,7 @@
 
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kJournalBytes = 256U << 20U;
@@ -51,7 +51,7 @@ std::optional<std::size_t> Journal::lag(ReplicaId replica) const {
 }
 
 ReplicaId Journal::replay(ReplicaId replica, WorkerId worker, std::uint64_t round,
-                          Outbox& out) const {
+                          core::Outbox& out) const {
   const std::size_t index = steps_.size() - *lag(replica);
   const Step& step = steps_[index];
   protocol::Assign assign = step.assign;
@@ -70,4 +70,4 @@ ReplicaId Journal::replay(ReplicaId replica, WorkerId worker, std::uint64_t roun
   return replicas_[index + 1];
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

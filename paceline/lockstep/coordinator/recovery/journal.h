@@ -8,7 +8,7 @@
 
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Two replicas with the same id have the same weights and optimizer state.
 struct ReplicaId {
@@ -49,7 +49,8 @@ class Journal {
   std::optional<std::size_t> lag(ReplicaId replica) const;
   // Sends the step that follows `replica` as this round, and returns its result. The lag must be
   // above 0.
-  ReplicaId replay(ReplicaId replica, WorkerId worker, std::uint64_t round, Outbox& out) const;
+  ReplicaId replay(ReplicaId replica, WorkerId worker, std::uint64_t round,
+                   core::Outbox& out) const;
 
  private:
   std::size_t capacity_;
@@ -58,4 +59,4 @@ class Journal {
   std::deque<Step> steps_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -1,15 +1,15 @@
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::journal_test {
+namespace paceline::lockstep::journal_test {
 
-using namespace testing;
+using namespace core::testing;
 
 ReplicaId after(std::uint64_t round) { return {common_id(round, 1), common_id(round, 1)}; }
 Journal::Step step_of(std::uint64_t round) { return {{.round = round}, {Journal::Exchange{}}}; }
 
 TEST(Journal, EachStepLeadsToTheNextReplicaAndTheLastOneToTheRuns) {
-  Outputs outputs;
-  Outbox out;
+  core::Outputs outputs;
+  core::Outbox out;
   out.begin({}, outputs);
   Journal journal(40);
   journal.move_to(after(1));
@@ -32,4 +32,4 @@ TEST(Journal, Keeps256MiBOrSixVectors) {
   }
 }
 
-}  // namespace paceline::core::lockstep::journal_test
+}  // namespace paceline::lockstep::journal_test

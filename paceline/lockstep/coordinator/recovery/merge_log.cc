@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kLogOverVector = 0.25;
@@ -67,7 +67,7 @@ std::size_t MergeLog::missed_bytes(WorkerId worker) const {
   return bytes;
 }
 
-bool MergeLog::feed(WorkerId worker, Outbox& out, std::size_t bytes) {
+bool MergeLog::feed(WorkerId worker, core::Outbox& out, std::size_t bytes) {
   std::uint64_t& base = bases_[worker];
   for (auto entry = find(base); entry != entries_.end(); ++entry) {
     if (bytes == 0 && entry->head.format.begin == 0) return false;
@@ -78,4 +78,4 @@ bool MergeLog::feed(WorkerId worker, Outbox& out, std::size_t bytes) {
   return true;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

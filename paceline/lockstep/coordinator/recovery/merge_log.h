@@ -8,7 +8,7 @@
 
 #include "paceline/lockstep/exchange/exchange.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Keeps the means of the last merges. With them the coordinator moves the base (merger.h) of a
 // worker that has missed these merges, even while its script stalls. That worker then needs no
@@ -29,7 +29,7 @@ class MergeLog {
   std::size_t missed_bytes(WorkerId worker) const;  // of the merges that follow its base
   // Sends the merges that follow the worker's base, until they have `bytes`. Returns false if more
   // are left.
-  bool feed(WorkerId worker, Outbox& out, std::size_t bytes = SIZE_MAX);
+  bool feed(WorkerId worker, core::Outbox& out, std::size_t bytes = SIZE_MAX);
   // The merges from these bases on stay, until they are as large as a copy.
   void pin(std::set<std::uint64_t> bases) { pinned_ = std::move(bases); }
   // Returns the id of the worker's base once it has all that was sent to it, or 0.
@@ -54,4 +54,4 @@ class MergeLog {
   std::set<std::uint64_t> pinned_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

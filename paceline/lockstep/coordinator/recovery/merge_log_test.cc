@@ -1,8 +1,8 @@
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::merge_log_test {
+namespace paceline::lockstep::merge_log_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class MergeLogTest : public ::testing::Test {
  protected:
@@ -38,4 +38,4 @@ TEST_F(MergeLogTest, EachMergeLeadsToTheBaseOfTheNext) {
   EXPECT_FALSE(log.leads(base(2), base(5)));
 }
 
-}  // namespace paceline::core::lockstep::merge_log_test
+}  // namespace paceline::lockstep::merge_log_test

@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5% of the time.
@@ -18,7 +18,7 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
   const DriftCheck::Comparison& comparison = closed.comparison;
   if (comparison.corrupt) {
     members_.invalidate_replica(*comparison.corrupt, Health::Corrupt);
-    run_.guard.record_strike(*comparison.corrupt, AlertKind::Drift,
+    run_.guard.record_strike(*comparison.corrupt, core::AlertKind::Drift,
                              "has corrupted its own weights after an exchange. It gets a copy from "
                              "a healthy worker, and no corrupt values have reached the others");
   }
@@ -53,7 +53,7 @@ bool Repairs::undo_stray_update(const ClosedRound& closed) {
 // One bad machine may have corrupted only its own weights. So the barrier first tries the replicas
 // of the other workers that train.
 void Repairs::discard_replica(WorkerId worker, const Error& why) {
-  run_.out.log(Level::Info, cat("the weights of worker ", worker, " are not finite"));
+  run_.out.log(core::Level::Info, cat("the weights of worker ", worker, " are not finite"));
   members_.worsen(worker, Health::Diverged);
   const bool is_another_left = std::ranges::any_of(run_.roster.present(), [&](WorkerId other) {
     const Member& member = run_.roster.at(other);
@@ -105,14 +105,14 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
     repaired_at_ = run_.out.now();
     text += ", so it gets a copy of theirs";
     if (!drift.is_gross()) {
-      run_.out.log(Level::Info, text);
+      run_.out.log(core::Level::Info, text);
       continue;
     }
-    raise_alert(
-        run_.metrics.for_alerts(), run_.out, AlertKind::Drift, worker, text,
+    core::raise_alert(
+        run_.metrics.for_alerts(), run_.out, core::AlertKind::Drift, worker, text,
         "If the script changes its weights or gradients at random, pass --split-batches off");
   }
   return needs_copy;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Synchronous steps exchange only gradients, so a replica that has gone wrong would stay wrong for
 // ever. This class acts on evidence against a worker's weights or gradients (ADR 16). It marks such
@@ -38,4 +38,4 @@ class Repairs {
   Time repaired_at_{};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

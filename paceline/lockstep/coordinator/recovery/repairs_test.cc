@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::repairs_test {
+namespace paceline::lockstep::repairs_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class RepairsTest : public PartsTest {
  protected:
@@ -32,4 +32,4 @@ TEST_F(RepairsTest, UnequalGradientsKeepTheStepsWholeUnlessAnAuditExplainsThem) 
   EXPECT_EQ(run.stats.lockstep->differences.at(0).kind, "own_gradients");
 }
 
-}  // namespace paceline::core::lockstep::repairs_test
+}  // namespace paceline::lockstep::repairs_test

@@ -5,7 +5,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kCostOfAByte = std::chrono::nanoseconds(4);  // of the model, with its state
@@ -40,7 +40,7 @@ void Snapshots::fetch(WorkerId worker, Kind kind) {
 
 bool Snapshots::take(WorkerId worker, const protocol::ReplicaOffer& offer) {
   if (!fetch_ || fetch_->worker != worker || fetch_->number != offer.number) {
-    decline_transfer(worker_node(worker), offer.number, run_.out);
+    core::decline_transfer(worker_node(worker), offer.number, run_.out);
     return true;
   }
   const bool is_brief = fetch_->kind == Kind::Brief;
@@ -60,8 +60,8 @@ Snapshots::Taken Snapshots::take(WorkerId worker, const protocol::Chunk& chunk,
   if (fetch_->kind != Kind::Brief && chunk.offset < model_bytes_) {
     if (chunk.offset % sizeof(float) != 0) return {.fits = false};
     if (fetch_->finite) {
-      fetch_->finite = check_finite(script_.tensors, chunk.offset / sizeof(float), floats(payload),
-                                    fetch_->incoming->step());
+      fetch_->finite = core::check_finite(script_.tensors, chunk.offset / sizeof(float),
+                                          floats(payload), fetch_->incoming->step());
     }
   }
   if (!fetch_->incoming->is_done()) return {};
@@ -86,7 +86,7 @@ Snapshots::Taken Snapshots::take(WorkerId worker, const protocol::Chunk& chunk,
 
 void Snapshots::forget(WorkerId worker) {
   if (!fetch_ || fetch_->worker != worker) return;
-  if (fetch_->incoming) decline_transfer(worker_node(worker), fetch_->number, run_.out);
+  if (fetch_->incoming) core::decline_transfer(worker_node(worker), fetch_->number, run_.out);
   fetch_.reset();
 }
 
@@ -116,7 +116,7 @@ bool Snapshots::is_due(std::uint64_t step) const {
 
 void Snapshots::write_if_wanted() {
   if (is_wanted_ && replica_ && replica_->has_optimizer && !is_writing())
-    write(Save::When::Running);
+    write(core::Save::When::Running);
 }
 
 void Snapshots::drop_optimizer() {
@@ -124,24 +124,24 @@ void Snapshots::drop_optimizer() {
   replica_->has_optimizer = false;
 }
 
-void Snapshots::write(Save::When when) {
+void Snapshots::write(core::Save::When when) {
   PACELINE_CHECK(replica_, "a checkpoint needs a replica");
   is_wanted_ = false;
   ++writing_;
   written_.began = run_.out.now();
   written_.step = replica_->position.step;
-  is_final_ |= when != Save::When::Running;
-  if (when != Save::When::Running) run_.metrics.set_saved_step(written_.step);
-  Checkpoint checkpoint = to_checkpoint(*replica_, script_, run_.options.seed);
-  record_reasons(run_.stats, checkpoint);
-  run_.out.emit(Save{when, std::move(checkpoint)});
+  is_final_ |= when != core::Save::When::Running;
+  if (when != core::Save::When::Running) run_.metrics.set_saved_step(written_.step);
+  core::Checkpoint checkpoint = to_checkpoint(*replica_, script_, run_.options.seed);
+  core::record_reasons(run_.stats, checkpoint);
+  run_.out.emit(core::Save{when, std::move(checkpoint)});
 }
 
-void Snapshots::written(const Saved& saved) {
+void Snapshots::written(const core::Saved& saved) {
   if (writing_ > 0) --writing_;
   run_.metrics.count_checkpoint(saved, is_final_);
   if (saved.problem.empty() && !is_writing()) run_.metrics.set_newest_checkpoint(written_.step);
   if (!is_final_) written_.took = run_.out.now() - written_.began;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 #include "paceline/lockstep/coordinator/state/run_state.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Keeps the coordinator's copy of a replica. Only the workers have the model, so without this copy
 // their loss would lose all training. It is also the source of checkpoints and state transfers. A
@@ -53,8 +53,8 @@ class Snapshots {
   // Writes the copy if a checkpoint is wanted, and none is being written.
   void write_if_wanted();
   void drop_optimizer();  // Nobody trains on from the copy.
-  void write(Save::When when);
-  void written(const Saved& saved);
+  void write(core::Save::When when);
+  void written(const core::Saved& saved);
   // Call it if the previous phase has begun a checkpoint that is still being written.
   void inherit_write() { ++writing_; }
   bool is_writing() const { return writing_ > 0; }
@@ -92,4 +92,4 @@ class Snapshots {
   bool is_final_ = false;  // The copy is the run's result.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::snapshots_test {
+namespace paceline::lockstep::snapshots_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using SnapshotsTest = PartsTest;
 
@@ -42,4 +42,4 @@ TEST_F(SnapshotsTest, AScriptThatLingersAfterItsLastStepGetsCheckpointsAgain) {
   EXPECT_FALSE(snapshots.is_near_end(5));
 }
 
-}  // namespace paceline::core::lockstep::snapshots_test
+}  // namespace paceline::lockstep::snapshots_test

@@ -5,7 +5,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kMinCopyInterval = std::chrono::seconds(2);
@@ -37,7 +37,7 @@ void StateTransfers::send(WorkerId worker, Replica replica, bool needs_optimizer
   if (has_weights && member.health < Health::Corrupt) replica.model = nullptr;
   if (member.state != MemberState::Current) run_.metrics.count_state_transfer(worker);
   deliver(worker, replica, round);
-  run_.out.log(Level::Info,
+  run_.out.log(core::Level::Info,
                cat("worker ", worker, " gets the replica of step ", replica.position.step, " in ",
                    size_of(replica.model) + size_of(replica.state), " bytes"));
 }
@@ -145,4 +145,4 @@ void StateTransfers::distrust(WorkerId worker) {
   }
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 #include "paceline/lockstep/coordinator/recovery/merge_log.h"
 #include "paceline/lockstep/coordinator/recovery/snapshots.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // What a worker that is behind needs next. Replayer and Joiners decide it, and Membership carries
 // it out.
@@ -55,7 +55,7 @@ class StateTransfers {
   const Job& job_;
   Snapshots& snapshots_;
   const MergeLog& merge_log_;
-  std::map<WorkerId, Sender> deliveries_;
+  std::map<WorkerId, core::Sender> deliveries_;
   std::map<WorkerId, std::uint64_t> spares_;  // Positions that each spare has seen.
   std::uint64_t number_ = 0;                  // of the last delivery
   Time spread_at_ = run_.out.now();           // Last time at which several hosts trained.
@@ -64,4 +64,4 @@ class StateTransfers {
   std::optional<WorkerId> asked_;             // The worker whose spare the coordinator is fetching.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

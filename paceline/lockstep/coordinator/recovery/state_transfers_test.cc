@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::state_transfers_test {
+namespace paceline::lockstep::state_transfers_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class StateTransfersTest : public PartsTest {
  protected:
@@ -30,4 +30,4 @@ TEST_F(StateTransfersTest, TheNearestWorkerHasTheFastestLink) {
   EXPECT_EQ(transfers.nearest(), kSecond);
 }
 
-}  // namespace paceline::core::lockstep::state_transfers_test
+}  // namespace paceline::lockstep::state_transfers_test

@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kFirstPause = std::chrono::seconds(10);
@@ -23,12 +23,12 @@ void Aggregators::pause(NodeId aggregator, const std::string& why) {
   pause.doublings = is_forgiven ? 0 : std::min(pause.doublings + 1, kMaxPauseDoublings);
   const Duration length = kFirstPause * (1 << pause.doublings);
   pause.until = out_.now() + length;
-  out_.log(Level::Info, cat("the run goes on without aggregator ", aggregator.index, " for ",
-                            seconds_text(length), ", because ", why));
+  out_.log(core::Level::Info, cat("the run goes on without aggregator ", aggregator.index, " for ",
+                                  seconds_text(length), ", because ", why));
 }
 
-std::vector<Machine> Aggregators::usable(std::vector<Machine> machines) const {
-  for (Machine& machine : machines) {
+std::vector<core::Machine> Aggregators::usable(std::vector<core::Machine> machines) const {
+  for (core::Machine& machine : machines) {
     std::erase_if(machine.servers, [&](std::uint32_t server) {
       const auto pause = pauses_.find(server_node(server));
       return !machine.is_present || (pause != pauses_.end() && out_.now() < pause->second.until);
@@ -47,4 +47,4 @@ Duration Aggregators::timeout(double seconds) const {
          from_seconds(std::min(kTimeoutOverEstimate * seconds * (1U << failures), 1e6));
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,16 +8,16 @@
 #include "paceline/core/machine.h"
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Remembers which aggregators have failed. Each failure doubles the pause before the next try.
 class Aggregators {
  public:
-  explicit Aggregators(Outbox& out) : out_(out) {}
+  explicit Aggregators(core::Outbox& out) : out_(out) {}
 
   void pause(NodeId aggregator, const std::string& why);
   // Returns the machines without the aggregators that pause or are on an absent machine.
-  std::vector<Machine> usable(std::vector<Machine> machines) const;
+  std::vector<core::Machine> usable(std::vector<core::Machine> machines) const;
   // Returns the time after which an exchange that should take `seconds` counts as stuck.
   Duration timeout(double seconds) const;
 
@@ -27,8 +27,8 @@ class Aggregators {
     std::uint32_t doublings = 0;
   };
 
-  Outbox& out_;
+  core::Outbox& out_;
   std::map<NodeId, Pause> pauses_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,17 +8,17 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Leaves out the aggregators on the hosts of late workers, because the whole host may be frozen.
-std::vector<Machine> AllReduce::machines() const {
-  std::vector<Machine> all = aggregators_.usable(run_.machines.all());
+std::vector<core::Machine> AllReduce::machines() const {
+  std::vector<core::Machine> all = aggregators_.usable(run_.machines.all());
   for (const WorkerId worker : run_.roster.present()) {
     // A worker without a share is never late, but its aggregator freezes with its host.
     const bool is_frozen = !job_.plan.shares.contains(worker) &&
                            run_.liveness.is_quiet(worker, layout_.size() * sizeof(float));
     if (!is_frozen && run_.roster.at(worker).state != MemberState::Late) continue;
-    for (Machine& machine : all) {
+    for (core::Machine& machine : all) {
       if (!machine.is_local && worker.value - machine.first_worker < machine.workers)
         machine.servers.clear();
     }
@@ -161,7 +161,7 @@ void AllReduce::tick() {
     }
   }
   std::set<NodeId> usable;
-  for (const Machine& machine : machines()) {
+  for (const core::Machine& machine : machines()) {
     for (const std::uint32_t server : machine.servers) usable.insert(server_node(server));
   }
   take_slices_from([&](NodeId owner) { return !usable.contains(owner); });
@@ -203,9 +203,9 @@ void AllReduce::reroute(Round& round) {
 // ---- from the vectors to the result ----
 
 // The guard compares all vectors of an exchange at once.
-std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round) const {
+std::vector<core::GradientGuard::Push> AllReduce::unscreened(const Round& round) const {
   const Round::Exchange& exchange = round.exchange;
-  std::vector<GradientGuard::Push> pushes;
+  std::vector<core::GradientGuard::Push> pushes;
   double weight = 0;
   for (const auto& [worker, vector] : exchange.vectors) {
     if (vector.is_screened || !round.is_working(worker)) continue;
@@ -214,12 +214,12 @@ std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round) const
     weight += offer.weight;
   }
   if (pushes.size() < round.count(Round::State::Working)) return {};
-  for (GradientGuard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
+  for (core::GradientGuard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
   return pushes;
 }
 
-void AllReduce::accept(Round& round, std::span<const GradientGuard::Push> screened) {
-  for (const GradientGuard::Push& push : screened)
+void AllReduce::accept(Round& round, std::span<const core::GradientGuard::Push> screened) {
+  for (const core::GradientGuard::Push& push : screened)
     round.exchange.vectors[push.worker].is_screened = true;
 }
 
@@ -272,4 +272,4 @@ std::optional<double> AllReduce::advance(Round& round) {
   return weight;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

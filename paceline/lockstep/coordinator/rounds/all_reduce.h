@@ -12,7 +12,7 @@
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/lockstep/planner/spread.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Carries out the exchanges of the open rounds. Only this class knows their route: through the
 // coordinator, spread over aggregators, or in a collective of the scripts. Rounds decides whether a
@@ -26,7 +26,7 @@ class AllReduce {
       : run_(run), job_(job), open_(open) {}
 
   // Returns the run's machines, with only the aggregators that a new round may use.
-  std::vector<Machine> machines() const;
+  std::vector<core::Machine> machines() const;
   Backends backends() const { return groups_.backends(); }
   // Returns the seconds to form the group again that an abort of the round would end, or 0.
   double regroup_seconds(const Round& round) const;
@@ -49,8 +49,8 @@ class AllReduce {
   void abort(const Round& round);
 
   // Returns the vectors that the guard should compare now. accept() takes them back.
-  std::vector<GradientGuard::Push> unscreened(const Round& round) const;
-  void accept(Round& round, std::span<const GradientGuard::Push> screened);
+  std::vector<core::GradientGuard::Push> unscreened(const Round& round) const;
+  void accept(Round& round, std::span<const core::GradientGuard::Push> screened);
   bool is_under_way(const Round& round) const;  // A working worker has sent its vector.
   // Returns the sum of the weights in the mean, or null until the exchange is over.
   std::optional<double> advance(Round& round);
@@ -70,4 +70,4 @@ class AllReduce {
   Groups groups_{run_};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::all_reduce_test {
+namespace paceline::lockstep::all_reduce_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using AllReduceTest = PartsTest;
 
@@ -25,4 +25,4 @@ TEST_F(AllReduceTest, TheCoordinatorTakesOverFromAnAggregatorThatIsUnreachable) 
   EXPECT_TRUE(all_reduce.advance(round));
 }
 
-}  // namespace paceline::core::lockstep::all_reduce_test
+}  // namespace paceline::lockstep::all_reduce_test

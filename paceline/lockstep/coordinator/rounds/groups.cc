@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // One failure probably means that a member was lost, so the run soon forms a new group. If two new
@@ -18,9 +18,9 @@ constexpr std::uint64_t kCommitsToForgive = 100;
 }  // namespace
 
 Backends Groups::backends() const {
-  const Transport wanted = run_.options.transport;
-  if (wanted == Transport::Tls || run_.out.now() < pauses_until_) return {};
-  Backends found{.is_asked_for = wanted == Transport::Collective,
+  const core::Transport wanted = run_.options.transport;
+  if (wanted == core::Transport::Tls || run_.out.now() < pauses_until_) return {};
+  Backends found{.is_asked_for = wanted == core::Transport::Collective,
                  .group = group_.id != 0 ? members_ : std::vector<WorkerId>(),
                  .is_forming = is_forming(),
                  .forming_seconds = price_.value_or(0)};
@@ -85,8 +85,8 @@ void Groups::take(WorkerId worker, const protocol::GroupFormed& formed) {
   forming_.absent.erase(worker);
   if (forming_.unready.erase(worker) == 0 || is_forming()) return;
   price_ = to_seconds(run_.out.now() - forming_.since);
-  run_.out.log(Level::Info, cat(group_.size, " workers have formed a ", group_.backend,
-                                " group in ", fixed(*price_, 2), " s"));
+  run_.out.log(core::Level::Info, cat(group_.size, " workers have formed a ", group_.backend,
+                                      " group in ", fixed(*price_, 2), " s"));
 }
 
 void Groups::take(WorkerId worker, const protocol::GroupFailed& failed) {
@@ -114,7 +114,7 @@ void Groups::fail(const std::string& why) {
   const Duration pause =
       (has_new_group_failed_ ? kPauseIfForbidden : kPauseAfterLoss) * (1U << failures_);
   has_new_group_failed_ = !is_proven();
-  run_.out.log(is_proven() && failures_ < 2 ? Level::Info : Level::Warning,
+  run_.out.log(is_proven() && failures_ < 2 ? core::Level::Info : core::Level::Warning,
                cat("the all-reduce over ", group_.backend, " has failed, so the run uses its own ",
                    "links, and tries again in ", seconds_text(pause), "; ", why));
   failures_ = std::min(failures_ + 1, kMaxGroupDoublings);
@@ -135,4 +135,4 @@ void Groups::forget(WorkerId worker) {
   if (std::ranges::count(members_, worker) > 0) end(group_.id);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

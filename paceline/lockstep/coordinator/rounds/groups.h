@@ -9,7 +9,7 @@
 #include "paceline/lockstep/coordinator/state/run_state.h"
 #include "paceline/lockstep/planner/backends.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Keeps the process group of torch.distributed in which the scripts all-reduce their gradients.
 // NCCL needs seconds to form one. So a group forms while the steps use Paceline's own links, and it
@@ -67,4 +67,4 @@ class Groups {
   Time pauses_until_{};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

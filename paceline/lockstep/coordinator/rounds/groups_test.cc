@@ -2,7 +2,7 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace groups_test {
 
 class GroupsTest : public PartsTest {
@@ -29,9 +29,9 @@ TEST_F(GroupsTest, TheDefaultIsUnencryptedOnlyWhereDdpWouldBe) {
   EXPECT_EQ(backend("job", {"job", "b"}), "Gloo");
   EXPECT_EQ(backend("job", {"", "b"}), "");
   EXPECT_EQ(groups.form({kMain, kSecond}, 7), 0U) << "the stranger counts while it sits out";
-  run.options.transport = Transport::Collective;
+  run.options.transport = core::Transport::Collective;
   EXPECT_EQ(backend_of_all(), "Gloo");
-  run.options.transport = Transport::Tls;
+  run.options.transport = core::Transport::Tls;
   EXPECT_EQ(backend("job", {"job", "b"}), "");
 }
 
@@ -86,4 +86,4 @@ TEST_F(GroupsTest, ThePriceCountsFromTheLastArrivalAndDelaysASmallerGroup) {
 }
 
 }  // namespace groups_test
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr float kMeanOverChange = 8;
@@ -30,9 +30,9 @@ MergeGuard::Decision MergeGuard::judge(const protocol::Assign& round, float larg
                    "merge. Check the machines, and go on with --resume");
     return Decision::Stop;
   }
-  out_.log(std::has_single_bit(++refusals_) ? Level::Warning : Level::Info,
+  out_.log(std::has_single_bit(++refusals_) ? core::Level::Warning : core::Level::Info,
            cat(refusal, ". The model is unharmed, and the coordinator repeats the merge"));
   return Decision::Repeat;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

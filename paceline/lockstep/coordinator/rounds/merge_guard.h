@@ -7,7 +7,7 @@
 
 #include "paceline/core/outbox.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Refuses a merge that moves a weight much further than any worker has changed one. It compares
 // single weights, because a few wrong ones can ruin a model and hardly raise a norm.
@@ -19,18 +19,18 @@ class MergeGuard {
   static constexpr std::string_view kRefusal = "the run refuses a merge";
   enum class Decision : std::uint8_t { Commit, Repeat, Stop };
 
-  explicit MergeGuard(Outbox& out) : out_(out) {}
+  explicit MergeGuard(core::Outbox& out) : out_(out) {}
 
   // Judges one attempt of a round by the largest magnitudes in its changes and in its mean.
   Decision judge(const protocol::Assign& round, float largest_change, float largest_mean);
   const std::optional<std::string>& failure() const { return failure_; }  // Set after a Stop.
 
  private:
-  Outbox& out_;
+  core::Outbox& out_;
   float recent_change_ = 0;  // Largest change of the committed merges. Each merge halves it.
   std::uint64_t repeated_round_ = 0;
   std::uint64_t refusals_ = 0;
   std::optional<std::string> failure_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 std::uint32_t Round::count(State state) const {
   return static_cast<std::uint32_t>(std::ranges::count_if(
@@ -18,7 +18,8 @@ void Round::retire(WorkerId worker, State state) {
   if (own == State::Working || own == State::Late) own = state;
 }
 
-void Round::tell_all(Outbox& out, const protocol::Message& message, const Payload& payload) const {
+void Round::tell_all(core::Outbox& out, const protocol::Message& message,
+                     const Payload& payload) const {
   for (const auto& [worker, share] : shares) {
     if (share.state == State::Working || share.state == State::Late)
       out.send(worker_node(worker), message, payload);
@@ -51,4 +52,4 @@ void OpenRounds::cancel() {
   all.clear();
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

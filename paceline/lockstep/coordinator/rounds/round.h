@@ -12,7 +12,7 @@
 #include "paceline/lockstep/coordinator/state/run_state.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The steps that the workers of a plan make between two reports.
 struct Round {
@@ -50,7 +50,8 @@ struct Round {
   void expect_closing() {
     assign.encoding.bits = std::max(assign.encoding.bits, assign.encoding.closing_bits);
   }
-  void tell_all(Outbox& out, const protocol::Message& message, const Payload& payload = {}) const;
+  void tell_all(core::Outbox& out, const protocol::Message& message,
+                const Payload& payload = {}) const;
 
   protocol::Assign assign;              // Without parts.
   std::optional<AuditStep> audit = {};  // Replaces the first step.
@@ -85,4 +86,4 @@ struct OpenRounds {
   std::vector<WorkerId> dropouts = {};
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 #include <set>
 #include <utility>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Two rounds may be open, so that a worker can begin the next one without waiting for an Assign.
 bool RoundRules::has_room() const {
@@ -211,4 +211,4 @@ std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts) {
   return std::make_unique<RoundRules>(parts);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -10,7 +10,7 @@
 #include "paceline/lockstep/coordinator/rounds/merge_guard.h"
 #include "paceline/lockstep/coordinator/rounds/sample_assigner.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // What a round has shown.
 struct ClosedRound {
@@ -82,4 +82,4 @@ class RoundRules {
 
 std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts);
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -7,7 +7,7 @@
 #include "paceline/base/finite.h"
 #include "paceline/lockstep/votes.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // ---- assigning ----
 
@@ -155,7 +155,7 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
 void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& report) {
   Round::Share& share = round.shares[worker];
   share.exchange_nanoseconds = report.exchange_nanoseconds;
-  share.seconds = to_seconds(duration_of(report.round_nanoseconds));
+  share.seconds = to_seconds(core::duration_of(report.round_nanoseconds));
   share.is_timed = report.step_nanoseconds > 0;
   round.has_new_sizes |= run_.step_times.is_new_size(worker, report.units);
   share.evidence = {report.norm, report.sample};
@@ -207,8 +207,8 @@ bool Rounds::admits_merge(Round& round) {
 }
 
 void Rounds::screen(Round& round) {
-  using enum GradientGuard::Measure;
-  const GradientGuard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
+  using enum core::GradientGuard::Measure;
+  const core::GradientGuard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
   const auto pushes = parts_.all_reduce.unscreened(round);
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
@@ -285,7 +285,7 @@ ClosedRound Rounds::close(Round& round) {
   const Time now = run_.out.now();
   closed.seconds = to_seconds(now - std::max(round.assigned, std::exchange(closed_at_, now)));
   closed.has_new_sizes = round.has_new_sizes;
-  std::vector<GradientGuard::Push> gradients;
+  std::vector<core::GradientGuard::Push> gradients;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
     closed.is_timed &= share.is_timed;
@@ -300,7 +300,7 @@ ClosedRound Rounds::close(Round& round) {
                                        1e-9 * static_cast<double>(share.exchange_nanoseconds));
   }
   // Without an exchange of gradients, the guard learns the usual norm only from the reports.
-  if (!traits_.is_one_step) run_.guard.learn(GradientGuard::Measure::Gradient, gradients);
+  if (!traits_.is_one_step) run_.guard.learn(core::GradientGuard::Measure::Gradient, gradients);
   rules_->close(round, closed);
   review(round);
   // A straggler must not wait for an exchange that nobody has made.
@@ -320,4 +320,4 @@ void Rounds::review(const Round& closed) {
   if (std::ranges::none_of(open_.all, has_evidence)) run_.guard.resolve_outlier();
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -10,7 +10,7 @@
 #include "paceline/lockstep/coordinator/membership/membership.h"
 #include "paceline/lockstep/coordinator/rounds/round_rules.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Assigns rounds, commits or aborts their exchanges, and closes them when all workers have
 // reported. A worker may die when only some of its buckets are averaged. If the others applied
@@ -81,4 +81,4 @@ class Rounds {
   std::uint64_t outlier_end_ = 0;  // End of the positions of the guard's outlier.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

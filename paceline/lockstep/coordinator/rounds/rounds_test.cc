@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::rounds_test {
+namespace paceline::lockstep::rounds_test {
 
-using namespace testing;
+using namespace core::testing;
 
 class RoundsTest : public PartsTest {
  protected:
@@ -67,4 +67,4 @@ TEST_F(RoundsTest, AMergeNamesWhatItLacks) {
   EXPECT_NE(replication.merge_log.base_of(kMain), replication.merge_log.base_of(kThird));
 }
 
-}  // namespace paceline::core::lockstep::rounds_test
+}  // namespace paceline::lockstep::rounds_test

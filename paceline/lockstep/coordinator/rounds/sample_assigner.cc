@@ -6,7 +6,7 @@
 #include "paceline/base/check.h"
 #include "paceline/protocol/validate.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // A closing merge is a larger, more precise merge before the script validates or saves. These
@@ -104,4 +104,4 @@ void SampleAssigner::add_backlog(Round::Share& share, std::uint64_t step, std::u
   }
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/coordinator/rounds/round.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Assigns the samples of the next steps to the workers of the plan. A position is a sample's place
 // in the order in which the script alone would train. A step that cannot be repeated may lose a
@@ -41,4 +41,4 @@ class SampleAssigner {
   Ranges backlog_;                 // Positions of earlier steps that no round has.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

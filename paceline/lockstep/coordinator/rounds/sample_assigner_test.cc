@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::sample_assigner_test {
+namespace paceline::lockstep::sample_assigner_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using SampleAssignerTest = PartsTest;
 
@@ -24,4 +24,4 @@ TEST_F(SampleAssignerTest, AssignsEachMissingPositionOnce) {
   for (std::size_t k = 0; k < 48; ++k) EXPECT_EQ(assigned[k], (k >= 3 && k < 20) || k >= 24) << k;
 }
 
-}  // namespace paceline::core::lockstep::sample_assigner_test
+}  // namespace paceline::lockstep::sample_assigner_test

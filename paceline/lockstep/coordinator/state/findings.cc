@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // These kinds of difference are derived from the replica's position. They are withdrawn if the run
@@ -22,16 +22,17 @@ void Findings::take(const protocol::Finding& finding) {
   if (finding.effect == Unchecked) return metrics_.add_unchecked({finding.kind, finding.text});
   if (finding.effect == Difference) metrics_.add_difference({finding.kind, finding.text});
   if (finding.effect == Multiple && finding.text.empty()) return;  // It must not hide a later text.
-  if (seen_.size() >= kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second) return;
+  if (seen_.size() >= core::kMaxFindings || !seen_.emplace(finding.effect, finding.kind).second)
+    return;
   if (finding.effect == Waits) {
     waits_ = finding.text;
-  } else if (!finding.text.empty() && !is_statistical({finding.kind, finding.text})) {
-    out_.log(Level::Warning, finding.text);
+  } else if (!finding.text.empty() && !core::is_statistical({finding.kind, finding.text})) {
+    out_.log(core::Level::Warning, finding.text);
   }
 }
 
 void Findings::warn_once(const std::string& text) {
-  if (warnings_.insert(text).second) out_.log(Level::Warning, text);
+  if (warnings_.insert(text).second) out_.log(core::Level::Warning, text);
 }
 
 // The user has seen the texts already.
@@ -44,7 +45,7 @@ void Findings::begin_phase() {
 }
 
 bool Findings::allow_taking_over() {
-  if (waits_ && !waits_->empty()) out_.log(Level::Warning, std::exchange(*waits_, {}));
+  if (waits_ && !waits_->empty()) out_.log(core::Level::Warning, std::exchange(*waits_, {}));
   return !waits_;
 }
 
@@ -62,17 +63,17 @@ void Findings::note_lost_change() {
 
 void Findings::judge(const protocol::Position& position) {
   if (position.is_exact) {
-    metrics_.drop_differences([](const Difference& reason) {
+    metrics_.drop_differences([](const core::Difference& reason) {
       return reason.kind == kMerged || reason.kind == kLostChange || reason.kind == kIncomplete;
     });
   } else {
     if (has_merged_)
       metrics_.add_difference(
           {kMerged, "the workers have made steps of their own, and merged their models"});
-    if (std::ranges::all_of(metrics_.stats().lockstep->differences, is_statistical))
+    if (std::ranges::all_of(metrics_.stats().lockstep->differences, core::is_statistical))
       metrics_.add_difference(
           {kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

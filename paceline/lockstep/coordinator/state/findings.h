@@ -8,7 +8,7 @@
 #include "paceline/core/verdict.h"
 #include "paceline/lockstep/coordinator/state/metrics.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The Difference::kind of a run that has lost a worker's local steps.
 inline constexpr const char* kLostChange = "lost_change";
@@ -18,7 +18,7 @@ inline constexpr const char* kLostChange = "lost_change";
 // A finding may also make the run wait for stragglers.
 class Findings {
  public:
-  Findings(Outbox& out, Metrics& metrics) : out_(out), metrics_(metrics) {}
+  Findings(core::Outbox& out, Metrics& metrics) : out_(out), metrics_(metrics) {}
 
   void take(const protocol::Finding& finding);
   void take_if_any(const std::optional<protocol::Finding>& finding) {
@@ -36,7 +36,7 @@ class Findings {
   void begin_phase();
 
  private:
-  Outbox& out_;
+  core::Outbox& out_;
   Metrics& metrics_;
   std::set<std::pair<protocol::Finding::Effect, std::string>> seen_;
   std::set<std::string> warnings_;
@@ -46,4 +46,4 @@ class Findings {
   bool suits_servers_ = true;  // It outlasts a phase, because a hint is about the whole script.
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 constexpr double kFirstProbe = 8U << 10U;  // bytes
@@ -21,7 +21,7 @@ constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
 
 }  // namespace
 
-void Links::add_measured(WorkerId worker, const Machine& host) {
+void Links::add_measured(WorkerId worker, const core::Machine& host) {
   const Link link{host.round_trip, 1 / static_cast<double>(host.bytes_per_second)};
   known_[worker] = {link, link};
 }
@@ -94,7 +94,7 @@ bool Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t mod
   const double before = last.previous_seconds - last.round_trip;
   const double expected = before * bytes / std::max(1.0, static_cast<double>(last.previous_bytes));
   // A probe must outlast the round trips in which TCP widens its window in both directions.
-  const double long_probe = std::max(kLongProbe, kSlowStartRoundTrips * last.round_trip);
+  const double long_probe = std::max(kLongProbe, core::kSlowStartRoundTrips * last.round_trip);
   if (last.bytes == 0) {
     const double first = is_known(worker) ? long_probe / 6 / of(worker).seconds_per_byte : 0;
     grow(worker, last, std::clamp(first, kFirstProbe, max_probe / 4));
@@ -116,9 +116,9 @@ bool Links::conclude(WorkerId worker, const Probing& last) {
   const double twice = std::max((last.seconds - last.round_trip) / static_cast<double>(last.bytes),
                                 (last.seconds - last.previous_seconds) / added);
   const Link found{last.round_trip, std::max(twice / 2, Link{}.seconds_per_byte)};
-  out_.log(Level::Info, cat("the link of worker ", worker, " has a round trip of ",
-                            fixed(1e3 * found.round_trip, 1), " ms and carries ",
-                            fixed(8e-6 / found.seconds_per_byte, 2), " Mbit/s"));
+  out_.log(core::Level::Info, cat("the link of worker ", worker, " has a round trip of ",
+                                  fixed(1e3 * found.round_trip, 1), " ms and carries ",
+                                  fixed(8e-6 / found.seconds_per_byte, 2), " Mbit/s"));
   start_probes();
   if (known_.try_emplace(worker, Known{found, found}).second) return false;
   Known& known = known_[worker];
@@ -139,4 +139,4 @@ std::uint64_t Links::window_bytes(WorkerId worker) const {
   return static_cast<std::uint64_t>((2 * own.round_trip + kQueuedSeconds) / own.seconds_per_byte);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

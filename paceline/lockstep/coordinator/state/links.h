@@ -7,7 +7,7 @@
 #include "paceline/core/outbox.h"
 #include "paceline/lockstep/planner/choice.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Estimates the link between the coordinator and each worker. The planner needs that before the
 // first exchange, because one gradient may block a slow link for minutes. A measurement is a series
@@ -18,7 +18,7 @@ namespace paceline::core::lockstep {
 // a known link faster, but not slower; (3) confirmed links are probed for 3% of the time at most.
 class Links {
  public:
-  Links(Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
+  Links(core::Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
 
   bool is_known(WorkerId worker) const { return known_.contains(worker); }
   Link of(WorkerId worker) const { return is_known(worker) ? known_.at(worker).link : Link{}; }
@@ -26,7 +26,7 @@ class Links {
 
   void add_local(WorkerId worker) { known_[worker] = {}; }
   // Takes the figures that the worker's host has measured when it joined. Reviews check them.
-  void add_measured(WorkerId worker, const Machine& host);
+  void add_measured(WorkerId worker, const core::Machine& host);
   void measure(WorkerId worker, bool is_urgent);  // An urgent probe does not wait for its turn.
   void cancel(WorkerId worker);
   // Measures a known link again, if that is due. Exchanges share a busy link with the probes.
@@ -59,7 +59,7 @@ class Links {
   void grow(WorkerId worker, Probing probing, double bytes);
   bool conclude(WorkerId worker, const Probing& last);
 
-  Outbox& out_;
+  core::Outbox& out_;
   BufferPool& pool_;
   std::map<WorkerId, Known> known_;
   std::map<WorkerId, Time> waiting_;  // Deadline of each wait for a turn.
@@ -67,4 +67,4 @@ class Links {
   std::uint64_t probes_ = 0;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -2,16 +2,16 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::links_test {
+namespace paceline::lockstep::links_test {
 
-using namespace testing;
+using namespace core::testing;
 
 TEST(Links, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
-  Outputs outputs;
-  Outbox out;
+  core::Outputs outputs;
+  core::Outbox out;
   HeapPool pool;
   Links links(out, pool);
-  const auto last_probe = [&] { return all_of<Send>(outputs).back(); };
+  const auto last_probe = [&] { return all_of<core::Send>(outputs).back(); };
 
   out.begin(Time{}, outputs);
   for (const std::uint32_t rank : {1U, 2U, 3U}) links.measure({rank}, false);
@@ -29,14 +29,14 @@ TEST(Links, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
 TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
   // The bytes per second, and the probe in which the worker stalls.
   for (auto [rate, stall] : {std::pair(9e3, 0), {125e3, 0}, {12e6, 0}, {1.3e6, 3}, {12e6, 5}}) {
-    Outputs outputs;
-    Outbox out;
+    core::Outputs outputs;
+    core::Outbox out;
     HeapPool pool;
     Links links(out, pool);
     out.begin(Time{}, outputs);
     links.measure({1}, false);
     while (!links.is_known({1})) {
-      const Send probe = all_of<Send>(outputs).back();
+      const core::Send probe = all_of<core::Send>(outputs).back();
       const double limited = std::max(0.0, static_cast<double>(size_of(probe.payload)) - 4096);
       const double delay = 0.04 + (--stall == 0 ? 0.35 : 0);
       out.begin(out.now() + from_seconds(delay + 2 * limited / rate), outputs);
@@ -46,13 +46,13 @@ TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
     EXPECT_NEAR(links.of({1}).seconds_per_byte * rate, 1, 0.01);
 
     outputs.clear();
-    const Sender sender(worker_node({1}), 1, {pool.take(kWindowBytes)}, links.window_bytes({1}),
-                        out);
+    const core::Sender sender(worker_node({1}), 1, {pool.take(core::kWindowBytes)},
+                              links.window_bytes({1}), out);
     double queued = 0;
-    for (const Send& send : all_of<Send>(outputs))
+    for (const core::Send& send : all_of<core::Send>(outputs))
       queued += static_cast<double>(size_of(send.payload));
     EXPECT_NEAR(queued / rate, 0.3, 0.2);
   }
 }
 
-}  // namespace paceline::core::lockstep::links_test
+}  // namespace paceline::lockstep::links_test

@@ -10,19 +10,20 @@
 #include "paceline/core/verdict.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
-Metrics::Metrics(const RunHistory& history, Outbox& out)
-    : stats_(history.before.value_or(RunStats{})), out_(out) {
-  stats_.phase = Phase::Starting;
+Metrics::Metrics(const core::RunHistory& history, core::Outbox& out)
+    : stats_(history.before.value_or(core::RunStats{})), out_(out) {
+  stats_.phase = core::Phase::Starting;
   stats_.training = false;
   stats_.model.saved.reset();
-  stats_.checkpoints.newest = history.resume ? history.resume->saved_progress() : SavedProgress{};
+  stats_.checkpoints.newest =
+      history.resume ? history.resume->saved_progress() : core::SavedProgress{};
   stats_.checkpoints.awaits_beyond.reset();
-  for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
+  for (core::WorkerStats& worker : stats_.workers) worker.state = core::WorkerStats::State::Out;
   if (!stats_.lockstep) {
     stats_.lockstep.emplace();
-    if (history.resume) inherit_reasons(*history.resume, *stats_.lockstep);
+    if (history.resume) core::inherit_reasons(*history.resume, *stats_.lockstep);
   }
   if (history.term == 0 && history.resume) {
     stats_.start = history.resume->start;
@@ -41,15 +42,15 @@ void Metrics::begin_phase(const protocol::Enroll& script) {
 
 // The next audit covers only its own phase, so the doubts of this one become final.
 void Metrics::end_phase() {
-  LockstepStats& lockstep = *stats_.lockstep;
-  lockstep.unchecked = assess(stats_).unchecked;
+  core::LockstepStats& lockstep = *stats_.lockstep;
+  lockstep.unchecked = core::assess(stats_).unchecked;
   lockstep.audits = {lockstep.audits.passed, lockstep.audits.failed};
   lockstep.has_sliced = false;
 }
 
 void Metrics::begin_training(Time started, Time advanced, std::uint64_t earlier_batches) {
   stats_.training = true;
-  stats_.phase = Phase::Training;
+  stats_.phase = core::Phase::Training;
   stats_.started = started;
   stats_.last_applied = advanced;
   stats_.samples.before = earlier_batches;
@@ -61,7 +62,7 @@ void Metrics::set_position(std::uint64_t step, std::uint64_t batches) {
   stats_.version = step;
 }
 
-void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
+void Metrics::set_times(const core::RunTimes& times, std::optional<double> speedup) {
   stats_.lockstep->times = times;
   stats_.lockstep->speedup = speedup;
 }
@@ -69,7 +70,7 @@ void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
 void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& doubt,
                           double limit) {
   using enum protocol::AuditResult;
-  AuditStats& audits = stats_.lockstep->audits;
+  core::AuditStats& audits = stats_.lockstep->audits;
   if (!doubt.empty() || audit_result > Undecided) audits.doubt = doubt;
   if (audit_result > Undecided && doubt.empty()) audits.shared.reset();
   audits.tolerance = std::max(audits.tolerance, limit);
@@ -77,7 +78,7 @@ void Metrics::count_audit(protocol::AuditResult audit_result, const std::string&
   if (audit_result == Close || audit_result >= Differs) ++audits.failed;
 }
 
-void Metrics::set_phase(Phase phase, std::string failure) {
+void Metrics::set_phase(core::Phase phase, std::string failure) {
   stats_.phase = phase;
   stats_.failure = std::move(failure);
 }
@@ -91,21 +92,22 @@ void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates) 
   }
 }
 
-void Metrics::count_checkpoint(const Saved& saved, bool is_final) {
+void Metrics::count_checkpoint(const core::Saved& saved, bool is_final) {
   if (!saved.sha256.empty()) stats_.model.sha256 = saved.sha256;
   if (is_final) return;
   stats_.checkpoints.problem = saved.problem;
   if (saved.problem.empty()) {
     ++stats_.checkpoints.written;
   } else {
-    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem),
-             {Topic::Kind::Checkpoint});
+    out_.log(core::Level::Warning,
+             cat("training goes on without a new checkpoint: ", saved.problem),
+             {core::Topic::Kind::Checkpoint});
   }
 }
 
 void Metrics::write_line() {
   const double seconds = to_seconds(out_.now() - stats_.started);
-  const LockstepStats& lockstep = *stats_.lockstep;
+  const core::LockstepStats& lockstep = *stats_.lockstep;
   nlohmann::ordered_json line{{"seconds", seconds},
                               {"version", stats_.version},
                               {"samples", nullptr},
@@ -113,12 +115,12 @@ void Metrics::write_line() {
                               {"speedup", nullptr}};
   if (lockstep.samples > 0) line["samples"] = stats_.samples.applied * lockstep.samples;
   if (lockstep.speedup) line["speedup"] = *lockstep.speedup;
-  for (const WorkerStats& worker : stats_.workers) {
+  for (const core::WorkerStats& worker : stats_.workers) {
     line["steps"].push_back(worker.steps);
     line["shares"].push_back(worker.share);
     line["wait_share"].push_back(seconds > 0 ? to_seconds(worker.waited) / seconds : 0);
   }
-  out_.emit(Record{Record::File::Metrics, line.dump()});
+  out_.emit(core::Record{core::Record::File::Metrics, line.dump()});
 }
 
 void Metrics::count_push(WorkerId worker, std::uint64_t bytes) {
@@ -128,7 +130,7 @@ void Metrics::count_push(WorkerId worker, std::uint64_t bytes) {
 
 void Metrics::count_round(WorkerId worker, std::uint64_t steps, double step_seconds,
                           std::span<const protocol::Part> parts) {
-  WorkerStats& own = of(worker);
+  core::WorkerStats& own = of(worker);
   own.steps += steps;
   own.compute = from_seconds(step_seconds);
   own.busy += from_seconds(step_seconds * std::min(static_cast<double>(steps), 1000.0));
@@ -141,48 +143,49 @@ void Metrics::count_wait(WorkerId worker, Duration waited, std::size_t stood_in_
   of(worker).late.stood_in += stood_in_for;
 }
 
-void Metrics::begin_stall(const Stall& stall) {
+void Metrics::begin_stall(const core::Stall& stall) {
   constexpr std::size_t kMaxStalls = 64;
-  WorkerStats& own = of(stall.worker);
+  core::WorkerStats& own = of(stall.worker);
   own.state = State::Late;
   own.share = 0;
   ++own.late.stalls;
   own.late.cost += stall.cost;
-  std::vector<Stall>& stalls = stats_.lockstep->stalls;
+  std::vector<core::Stall>& stalls = stats_.lockstep->stalls;
   if (stalls.size() >= kMaxStalls) stalls.erase(stalls.begin());
   stalls.push_back(stall);
 }
 
 void Metrics::end_stall(WorkerId worker, Duration away) {
   of(worker).late.away += away;
-  for (Stall& stall : stats_.lockstep->stalls) {
+  for (core::Stall& stall : stats_.lockstep->stalls) {
     if (stall.worker == worker && !stall.away) stall.away = away;
   }
 }
 
-void Metrics::count_failure(Failure failure) {
+void Metrics::count_failure(core::Failure failure) {
   failure.at_step = of({failure.node.index}).steps;
-  add_failure(stats_, std::move(failure));
+  core::add_failure(stats_, std::move(failure));
 }
 
 // A broken link and the death behind it are one failure.
-bool Metrics::explain_failure(const ProcessDied& died) {
-  lower_memory_limit(stats_, out_, died);
-  Failure failure = failure_of(died);
-  std::vector<Failure>& failures = stats_.failures;
-  const auto known = std::find_if(failures.rbegin(), failures.rend(),
-                                  [&](const Failure& other) { return other.node == died.node; });
-  if (known != failures.rend() && absorbs(*known, failure)) return true;
-  if (known == failures.rend() || known->cause == FailureCause::Hang ||
-      known->cause == FailureCause::Signal || known->cause == FailureCause::Exit ||
-      known->cause == FailureCause::Memory) {
+bool Metrics::explain_failure(const core::ProcessDied& died) {
+  core::lower_memory_limit(stats_, out_, died);
+  core::Failure failure = core::failure_of(died);
+  std::vector<core::Failure>& failures = stats_.failures;
+  const auto known =
+      std::find_if(failures.rbegin(), failures.rend(),
+                   [&](const core::Failure& other) { return other.node == died.node; });
+  if (known != failures.rend() && core::absorbs(*known, failure)) return true;
+  if (known == failures.rend() || known->cause == core::FailureCause::Hang ||
+      known->cause == core::FailureCause::Signal || known->cause == core::FailureCause::Exit ||
+      known->cause == core::FailureCause::Memory) {
     return false;
   }
   failure.at = known->at;
   failure.at_step = known->at_step;
-  if (known->cause == FailureCause::Error) failure.text = known->text;
+  if (known->cause == core::FailureCause::Error) failure.text = known->text;
   *known = std::move(failure);
   return true;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -4,20 +4,21 @@
 #include "paceline/core/outbox.h"
 #include "paceline/lockstep/planner/planner_input.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Records what the run has done, for the dashboard, the summary and the next coordinator. The other
 // parts name an event, and this class knows which metrics it changes. If each part wrote those
 // metrics itself, each would need the right to change the run.
 class Metrics {
  public:
-  using State = WorkerStats::State;
+  using State = core::WorkerStats::State;
 
-  Metrics(const RunHistory& history, Outbox& out);  // It goes on from the history's totals.
+  Metrics(const core::RunHistory& history,
+          core::Outbox& out);  // It goes on from the history's totals.
 
-  const RunStats& stats() const { return stats_; }
+  const core::RunStats& stats() const { return stats_; }
   // The detectors that both engines share append their own alerts (core/alerts.h).
-  RunStats& for_alerts() { return stats_; }
+  core::RunStats& for_alerts() { return stats_; }
 
   // ---- the run
   void begin_phase(const protocol::Enroll& script);
@@ -28,14 +29,14 @@ class Metrics {
   void set_backlog(std::uint64_t positions) { stats_.lockstep->backlog = positions; }
   void count_lost(std::uint64_t batches) { stats_.samples.again.worker += batches; }
   void set_repeats(std::uint64_t steps) { stats_.lockstep->repeated_steps = steps; }
-  void set_times(const RunTimes& times, std::optional<double> speedup);
+  void set_times(const core::RunTimes& times, std::optional<double> speedup);
   void set_mode(protocol::Mode mode) { stats_.lockstep->mode = mode; }
-  void set_phase(Phase phase, std::string failure = {});
+  void set_phase(core::Phase phase, std::string failure = {});
   void set_plan(const Plan& plan, std::span<const Candidate> candidates);
   void set_reason(std::string reason) { stats_.lockstep->reason = std::move(reason); }
   void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
-  void count_checkpoint(const Saved& saved, bool is_final);
+  void count_checkpoint(const core::Saved& saved, bool is_final);
   void set_newest_checkpoint(std::uint64_t step) { stats_.checkpoints.newest = {step, step}; }
   void await_checkpoint(std::optional<std::uint64_t> beyond) {
     stats_.checkpoints.awaits_beyond.reset();
@@ -49,8 +50,12 @@ class Metrics {
   void note_sliced() { stats_.lockstep->has_sliced = true; }
   void set_doubt(std::string doubt) { stats_.lockstep->audits.doubt = std::move(doubt); }
   void count_audit(protocol::AuditResult audit_result, const std::string& doubt, double limit);
-  void add_unchecked(Difference why) { add_reason(stats_.lockstep->unchecked, std::move(why)); }
-  void add_difference(Difference why) { add_reason(stats_.lockstep->differences, std::move(why)); }
+  void add_unchecked(core::Difference why) {
+    core::add_reason(stats_.lockstep->unchecked, std::move(why));
+  }
+  void add_difference(core::Difference why) {
+    core::add_reason(stats_.lockstep->differences, std::move(why));
+  }
   void drop_differences(const auto& is_over) {
     std::erase_if(stats_.lockstep->differences, is_over);
   }
@@ -72,18 +77,19 @@ class Metrics {
   void count_round(WorkerId worker, std::uint64_t steps, double step_seconds,
                    std::span<const protocol::Part> parts);
   void count_wait(WorkerId worker, Duration waited, std::size_t stood_in_for = 0);
-  void begin_stall(const Stall& stall);
+  void begin_stall(const core::Stall& stall);
   void end_stall(WorkerId worker, Duration away);
   void count_replayed_step(WorkerId worker) { ++of(worker).late.replayed_steps; }
   void count_state_transfer(WorkerId worker) { ++of(worker).late.copies; }
-  void count_failure(Failure failure);
-  bool explain_failure(const ProcessDied& died);  // Returns false if the death is a new failure.
+  void count_failure(core::Failure failure);
+  bool explain_failure(
+      const core::ProcessDied& died);  // Returns false if the death is a new failure.
 
  private:
-  WorkerStats& of(WorkerId worker) { return stats_.workers[worker.value]; }
+  core::WorkerStats& of(WorkerId worker) { return stats_.workers[worker.value]; }
 
-  RunStats stats_;
-  Outbox& out_;
+  core::RunStats stats_;
+  core::Outbox& out_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -3,10 +3,10 @@
 #include "paceline/base/check.h"
 #include "paceline/lockstep/replica.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
-Progress::Progress(Metrics& metrics, const RunHistory& history)
-    : metrics_(metrics), round_(first_incarnation(history.term)), reached_(history.reached) {
+Progress::Progress(Metrics& metrics, const core::RunHistory& history)
+    : metrics_(metrics), round_(core::first_incarnation(history.term)), reached_(history.reached) {
   if (history.before) inherited_at_ = history.before->now;
 }
 
@@ -52,4 +52,4 @@ void Progress::count_backlog(const protocol::Position& position) {
   metrics_.set_backlog(backlog_);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

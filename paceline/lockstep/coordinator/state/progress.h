@@ -8,7 +8,7 @@
 
 #include "paceline/lockstep/coordinator/state/metrics.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // The place of the scripts in their training loop.
 struct Loop {
@@ -25,7 +25,7 @@ struct Loop {
 // Invariants: (1) training begins once; (2) the first failure of a phase stays.
 class Progress {
  public:
-  Progress(Metrics& metrics, const RunHistory& history);
+  Progress(Metrics& metrics, const core::RunHistory& history);
 
   bool has_begun() const { return has_begun_; }  // This coordinator has assigned a round.
   std::uint64_t step() const { return step_; }
@@ -38,9 +38,9 @@ class Progress {
   const protocol::PartRule& rule() const { return rule_; }
   protocol::Mode mode() const { return mode_; }  // The mode when all stragglers are back.
   Time started() const { return started_; }
-  Time advanced() const { return advanced_; }                          // End of the latest step.
-  double seconds() const { return to_seconds(advanced_ - started_); }  // of new_batches()
-  const std::optional<Stop>& failure() const { return failure_; }      // Why the run must end.
+  Time advanced() const { return advanced_; }                            // End of the latest step.
+  double seconds() const { return to_seconds(advanced_ - started_); }    // of new_batches()
+  const std::optional<core::Stop>& failure() const { return failure_; }  // Why the run must end.
   // Returns the batches that the run loses if it goes on from there.
   std::uint64_t dropped_by(const protocol::Position& position) const;
 
@@ -54,8 +54,8 @@ class Progress {
   void enter(Loop loop) { loop_ = loop; }
   void set_rule(protocol::PartRule rule) { metrics_.set_rule(rule_ = rule); }
   void set_mode(protocol::Mode mode) { metrics_.set_mode(mode_ = mode); }
-  void fail(std::string why, StopCause cause = StopCause::Other) {
-    if (!failure_) failure_ = failed_stop(std::move(why), cause);
+  void fail(std::string why, core::StopCause cause = core::StopCause::Other) {
+    if (!failure_) failure_ = core::failed_stop(std::move(why), cause);
   }
 
  private:
@@ -75,7 +75,7 @@ class Progress {
   Time advanced_ = metrics_.stats().last_applied;
   std::optional<Time> inherited_at_;
   Loop loop_;
-  std::optional<Stop> failure_;
+  std::optional<core::Stop> failure_;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

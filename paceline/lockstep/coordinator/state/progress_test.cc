@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::progress_test {
+namespace paceline::lockstep::progress_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using ProgressTest = PartsTest;
 
@@ -16,4 +16,4 @@ TEST_F(ProgressTest, ANewPhaseKeepsTheLimitsOfPartsButNeedsANewCheck) {
   EXPECT_EQ(run.progress.rule(), protocol::PartRule{});
 }
 
-}  // namespace paceline::core::lockstep::progress_test
+}  // namespace paceline::lockstep::progress_test

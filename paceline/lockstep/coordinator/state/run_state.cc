@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 PlannerInput planner_input_of(const Options& options, const protocol::Enroll& script,
@@ -53,4 +53,4 @@ std::optional<Candidate> RunState::candidate(WorkerId member, const sync::Batchi
   return found;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

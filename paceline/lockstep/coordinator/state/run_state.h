@@ -15,13 +15,13 @@
 #include "paceline/lockstep/coordinator/state/progress.h"
 #include "paceline/lockstep/coordinator/state/step_times.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 using Chooser = std::function<decltype(choose)>;
 
 struct Options {
-  std::uint32_t workers = 1;           // Workers on this host, if `machines` is empty.
-  std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
+  std::uint32_t workers = 1;                 // Workers on this host, if `machines` is empty.
+  std::vector<core::Machine> machines = {};  // The run's hosts when the coordinator starts.
   std::uint64_t seed = 1;
   std::uint64_t budget = 0;  // Batches until the run stops. With 0 the script decides.
   bool merges = false;       // UserChoices explains the fields that it shares with Options.
@@ -31,13 +31,13 @@ struct Options {
   bool takes_over = true;  // Otherwise the run waits for late workers.
   bool is_exact = false;
   std::optional<Compression> compression = {};
-  Transport transport = Transport::Auto;
-  Timeouts timeouts = {};
-  QuorumOptions quorum = {};
-  CheckpointOptions checkpoints = {};
-  RecordingOptions recording = {};
+  core::Transport transport = core::Transport::Auto;
+  core::Timeouts timeouts = {};
+  core::QuorumOptions quorum = {};
+  core::CheckpointOptions checkpoints = {};
+  core::RecordingOptions recording = {};
   // `resume` is the newest checkpoint, also after the death of a coordinator.
-  RunHistory history = {};
+  core::RunHistory history = {};
   Chooser choose = lockstep::choose;  // The simulator forces changes of plan with another one.
 };
 
@@ -57,14 +57,14 @@ struct RunState {
   void move_to(const protocol::Position& position);  // The run has this replica now.
   // Returns null until the worker's link is measured.
   std::optional<Candidate> candidate(WorkerId member, const sync::Batching& batch) const;
-  const WorkerStats& stats_of(WorkerId worker) const { return stats.workers[worker.value]; }
+  const core::WorkerStats& stats_of(WorkerId worker) const { return stats.workers[worker.value]; }
 
   Options options;
   BufferPool& pool;
-  mutable Outbox out;
+  mutable core::Outbox out;
   mutable Metrics metrics{options.history, out};
-  const RunStats& stats = metrics.stats();
-  Machines machines{options.machines, options.workers};
+  const core::RunStats& stats = metrics.stats();
+  core::Machines machines{options.machines, options.workers};
   Progress progress{metrics, options.history};
 
  private:
@@ -76,7 +76,7 @@ struct RunState {
   Links links{out, pool};
   StepTimes step_times;
   Liveness liveness{*this};
-  GradientGuard guard{out, metrics.for_alerts()};
+  core::GradientGuard guard{out, metrics.for_alerts()};
   Findings findings{out, metrics};
 };
 
@@ -99,4 +99,4 @@ struct Job {
   Plan plan;
 };
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

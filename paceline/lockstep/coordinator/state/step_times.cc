@@ -6,7 +6,7 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/lockstep/coordinator/membership/liveness.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 namespace {
 
 // First pause of an idle worker, relative to the cost of its trial. It is short, because the first
@@ -85,7 +85,7 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     const double error = std::min(0.5, std::abs(seconds / time->of(report.units) - 1));
     trial.noise += (error - trial.noise) / static_cast<double>(kTrialSteps);
   }
-  trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
+  trial.overheads[traffic].add(to_seconds(core::duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min(steps, kFewSteps); ++i) {
     trial.timer.observe(report.units, std::max(seconds, 1e-6));
     if (report.units != units) continue;
@@ -95,7 +95,7 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     if (++trial.whole_steps > 1) trial.largest_part = units;
   }
   record.resizes.observe(report.units, std::max<std::uint64_t>(steps, 1), seconds,
-                         to_seconds(duration_of(report.round_nanoseconds)));
+                         to_seconds(core::duration_of(report.round_nanoseconds)));
   trial.steps += steps;
   if (std::exchange(record.last_units, report.units) == report.units || steps > 1)
     trial.largest_part = std::max(trial.largest_part, report.units);
@@ -103,7 +103,7 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
 
 void StepTimes::observe(WorkerId member, std::uint64_t positions,
                         const protocol::Calibrated& pass) {
-  const double seconds = to_seconds(duration_of(pass.nanoseconds));
+  const double seconds = to_seconds(core::duration_of(pass.nanoseconds));
   if (seconds > 0) records_.at(member).trial.add({static_cast<double>(positions), seconds});
 }
 
@@ -113,7 +113,8 @@ void StepTimes::observe(WorkerId member, std::uint64_t positions,
                         const protocol::Projection& projection) {
   if (projection.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
-  const Pass pass{static_cast<double>(positions), to_seconds(duration_of(projection.nanoseconds))};
+  const Pass pass{static_cast<double>(positions),
+                  to_seconds(core::duration_of(projection.nanoseconds))};
   if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
 }
 
@@ -208,4 +209,4 @@ bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planne
   return true;
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

@@ -8,7 +8,7 @@
 
 #include "paceline/lockstep/planner/choice.h"
 
-namespace paceline::core::lockstep {
+namespace paceline::lockstep {
 
 // Measures the steps of each worker, from which the planner derives the shares. A worker that is
 // idle makes no steps, so one bad measurement would keep it out for good. It therefore gets another
@@ -90,4 +90,4 @@ inline double step_seconds_of(const protocol::Report& report) {
   return std::min(1e-9 * static_cast<double>(report.step_nanoseconds), 1e6);
 }
 
-}  // namespace paceline::core::lockstep
+}  // namespace paceline::lockstep

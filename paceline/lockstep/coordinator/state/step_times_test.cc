@@ -2,9 +2,9 @@
 
 #include "tests/fixtures/lockstep/coordinator/testing.h"
 
-namespace paceline::core::lockstep::step_times_test {
+namespace paceline::lockstep::step_times_test {
 
-using namespace testing;
+using namespace core::testing;
 
 using StepTimesTest = PartsTest;
 
@@ -42,4 +42,4 @@ TEST_F(StepTimesTest, EvenAColdWholeStepShowsAFixedTimeButOnlyASecondOneIsTimed)
   EXPECT_NEAR(run.step_times.whole_step(kMain).value(), 1.2, 1e-6);
 }
 
-}  // namespace paceline::core::lockstep::step_times_test
+}  // namespace paceline::lockstep::step_times_test

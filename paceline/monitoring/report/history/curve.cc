@@ -4,7 +4,7 @@
 #include <charconv>
 #include <cmath>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 constexpr double kMaxCount = 9e15;  // A double, and so a browser, holds such integers exactly.
@@ -136,4 +136,4 @@ Curve Curve::from_json(const Json& json) {
   return curve;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -5,7 +5,7 @@
 
 #include "paceline/monitoring/report/frame.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // A Curve keeps one metric of a whole run in a bounded number of entries. When it is full, it
 // replaces neighbours by their weighted mean, so that no entry covers much more time or many more
@@ -48,4 +48,4 @@ class Curve {
   double max_seconds_ = 0;  // Most time that one entry covers.
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/history/worker_states.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 struct EventKind {
@@ -150,4 +150,4 @@ EventLog EventLog::from_json(const Json& json, const Json& status, double now) {
   return log;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

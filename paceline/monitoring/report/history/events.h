@@ -7,7 +7,7 @@
 
 #include "paceline/monitoring/report/frame.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // An EventLog finds a run's events in the differences between its statuses. Each kind has a bound
 // of its own, so that frequent checkpoints do not push out a lost machine.
@@ -40,4 +40,4 @@ class EventLog {
   double last_seconds_ = 0;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

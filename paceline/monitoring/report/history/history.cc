@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // Seconds by which the run's clock may shift without counting as new. Frames come twice a second.
@@ -114,4 +114,4 @@ Result<History> History::from_json(const Json& json) {
   return history;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -10,7 +10,7 @@
 #include "paceline/monitoring/report/history/events.h"
 #include "paceline/monitoring/report/history/worker_states.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // A History folds a run's frames into what its dashboard shows. Its size has a bound that does not
 // depend on the run's length: it thins out curves and timelines, and keeps only the last spans.
@@ -45,4 +45,4 @@ class History {
   EventLog events_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -18,7 +18,7 @@
 #include "tests/fixtures/base/corpus_testing.h"
 #include "tests/fuzz/monitoring/report/history_fuzz_target.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace history_test {
 
 using testing::ElementsAre;
@@ -403,4 +403,4 @@ TEST(HistoryFromAPeer, SurvivesTheFuzzersCorpus) {
 }
 
 }  // namespace history_test
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -4,7 +4,7 @@
 #include <cmath>
 #include <numeric>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 using ByWorkerState = std::array<double, kWorkerStates>;
@@ -225,4 +225,4 @@ Overview Overview::from_json(const Json& json, const Json& status, double now) {
   return overview;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

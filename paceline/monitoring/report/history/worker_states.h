@@ -10,7 +10,7 @@
 
 // The two views of what each worker did: the last spans, and the whole run in buckets. All times
 // must be finite. from_json() skips what is damaged.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Workers of higher ranks get no lane.
 inline constexpr std::size_t kMaxLanes = 512;
@@ -72,4 +72,4 @@ class Overview {
   double now_ = 0;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/monitoring/report/summary.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 std::string_view family_of(std::string_view policy) { return policy.substr(0, policy.find(':')); }
@@ -46,7 +46,7 @@ std::string advice_on_waiting(const Json& status) {
   if (number(status, "partition_wait_seconds") > waited / 2)
     return ", mostly because some partition had no host: more copies make that less likely";
   const std::string reason = text(status, "reason");
-  if (const auto hint = reason.find(core::lockstep::kWholeBatchHint); hint != std::string::npos)
+  if (const auto hint = reason.find(lockstep::kWholeBatchHint); hint != std::string::npos)
     return cat(", because the batch cannot be divided. ", reason.substr(hint));
   if (idle > all / 2 && !list(status, "partitions").empty())
     return ", mostly because some are idle: more partitions would give them work";
@@ -141,4 +141,4 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
              " of the time, because some have left or were lost: bring their machines back.");
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -6,7 +6,7 @@
 
 #include "paceline/monitoring/report/json_field.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Returns a sentence that says how the workers train under this policy.
 std::string policy_reason(std::string_view policy, bool is_coded);
@@ -22,4 +22,4 @@ std::string advice(const Json& status, const AdviceSettings& settings);
 // Returns what makes the workers send less, such as "a larger batch".
 std::string how_to_send_less(const AdviceSettings& settings);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -6,7 +6,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 constexpr double kRecentAlert = 60;  // seconds
@@ -154,4 +154,4 @@ Json AlertLog::to_json(double seconds, const core::RunStats& stats,
   });
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

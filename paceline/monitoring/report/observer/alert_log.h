@@ -9,7 +9,7 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/monitoring/report/json_field.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // An entry of the status's `alerts`.
 struct StatusAlert {
@@ -51,4 +51,4 @@ class AlertLog {
   std::vector<Condition> conditions_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 #include "paceline/monitoring/report/observer/timeline.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // A Lane follows one worker for Lanes. Each family of roles has its own kind. A lane holds back the
 // changes of the step that is open, because the worker's report may still move them.
@@ -61,4 +61,4 @@ class Lane {
 std::unique_ptr<Lane> make_policy_lane(Timeline& timeline, std::uint32_t worker);
 std::unique_ptr<Lane> make_lockstep_lane(Timeline& timeline, std::uint32_t worker);
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

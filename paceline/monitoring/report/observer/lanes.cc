@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 Lane* Lanes::find(NodeId node) {
   return node.role == Role::Worker && node.index < lanes_.size() ? lanes_[node.index].get()
@@ -95,4 +95,4 @@ void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
     frame.left_out.push_back({work.worker, in_frame(work.begin), in_frame(work.end)});
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -10,7 +10,7 @@
 #include "paceline/monitoring/report/observer/lane.h"
 #include "paceline/monitoring/report/observer/timeline.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Lanes reads from a coordinator's messages what each worker does. It serves both families of
 // roles, live and simulated. The coordinator's loop owns it.
@@ -48,4 +48,4 @@ class Lanes {
   std::uint32_t commits_ = 0;  // Number of workers that have got that Commit.
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -6,7 +6,7 @@
 #include "paceline/monitoring/report/observer/lane.h"
 #include "paceline/monitoring/report/observer/lockstep_lane_state.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // The table in lockstep_lane_state.h gives the worker's state. Each one shows as one WorkerState.
@@ -173,7 +173,7 @@ class LockstepLane final : public Lane {
   Time expected_push(Time now) const { return upload_ > step_ / 20 ? since_ + step_ : now; }
 
   void guess_before_exchange(Time now) {
-    if (rounds_.empty() || !core::lockstep::exchanges_gradients(rounds_.front().mode)) return;
+    if (rounds_.empty() || !lockstep::exchanges_gradients(rounds_.front().mode)) return;
     const Time pushed = expected_push(now);
     if (pushed < now) begin(WorkerState::Sending, pushed);
     if (const Time late = pushed + 2 * upload_; late < now) begin(WorkerState::Computing, late);
@@ -224,13 +224,13 @@ class LockstepLane final : public Lane {
       begin(WorkerState::Computing, since_ = exchange_->committed.value_or(now));
       exchange_.reset();
     }
-    if (!exchange_) exchange_ = {id, core::lockstep::merges(round->mode), now};
+    if (!exchange_) exchange_ = {id, lockstep::merges(round->mode), now};
     if (is_last_bucket && !exchange_->arrived) exchange_->arrived = now;
   }
 
   void abort_step(Time now) {
     const bool is_committed = exchange_ && exchange_->committed;
-    if (!is_committed && core::lockstep::exchanges_gradients(rounds_.front().mode)) {
+    if (!is_committed && lockstep::exchanges_gradients(rounds_.front().mode)) {
       leave_out(since_, now);
     }
   }
@@ -306,4 +306,4 @@ std::unique_ptr<Lane> make_lockstep_lane(Timeline& timeline, std::uint32_t worke
   return std::make_unique<LockstepLane>(timeline, worker);
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

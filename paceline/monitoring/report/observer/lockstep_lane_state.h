@@ -8,7 +8,7 @@
 
 // The states of a lockstep worker, as the coordinator's messages show them. Only the lanes use
 // them. lockstep_lane.cc turns the messages into events, and times the parts of each step.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 enum class LaneState : std::uint8_t {
   Idle,        // The worker waits for a round.
@@ -76,4 +76,4 @@ constexpr WorkerState worker_state_in(LaneState state) {
   return WorkerState::Away;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

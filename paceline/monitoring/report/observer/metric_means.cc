@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 void MetricMeans::add(std::uint32_t worker, std::span<const protocol::Metric> metrics,
                       double seconds) {
@@ -86,4 +86,4 @@ Point MetricMeans::pop(const std::string& name, Series& series) {
   return {name, step, series.last_seconds, sum.mean, sum.weight};
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -10,7 +10,7 @@
 #include "paceline/monitoring/report/frame.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // MetricMeans turns the values that workers log into points. A point is the mean of all values with
 // one name and step, weighted by samples. The points of a name come once each, in the order of
@@ -72,4 +72,4 @@ class MetricMeans {
   std::size_t pending_ = 0;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 using StepsAndMeans = std::vector<std::pair<std::uint64_t, double>>;
@@ -109,4 +109,4 @@ TEST_F(MetricMeansTest, IsBounded) {
 }
 
 }  // namespace
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -13,7 +13,7 @@
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/waiting.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 using StatsState = core::WorkerStats::State;
@@ -539,9 +539,9 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   for (std::uint32_t rank = options_.config.cluster.workers; rank < stats.workers.size(); ++rank) {
     last.workers.push_back(lanes_.totals(rank));
   }
-  last.is_cut_off =
-      !last.workers.empty() && stats.lockstep && stats.lockstep->mode == protocol::Mode::Alone &&
-      stats.lockstep->reason.find(core::lockstep::kNetworkObstacle) != std::string::npos;
+  last.is_cut_off = !last.workers.empty() && stats.lockstep &&
+                    stats.lockstep->mode == protocol::Mode::Alone &&
+                    stats.lockstep->reason.find(lockstep::kNetworkObstacle) != std::string::npos;
   if (spent_.size() > kPeriods + 1) spent_.pop_front();
   if (spent_.size() <= kPeriods) return;
 
@@ -581,4 +581,4 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   }
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -20,7 +20,7 @@
 #include "paceline/monitoring/report/observer/worker_watch.h"
 #include "paceline/store/run_spec.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // An Observer sees what goes into and out of a coordinator, and describes the run in frames. It
 // changes nothing. docs/reference/json.md explains the status. The coordinator's loop owns it.
@@ -111,4 +111,4 @@ class Observer {
   std::deque<Spent> spent_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -10,7 +10,7 @@
 #include "paceline/monitoring/report/prometheus.h"
 #include "paceline/monitoring/report/status_text.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace observer_test {
 
 using namespace std::chrono_literals;
@@ -512,4 +512,4 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
 }
 
 }  // namespace observer_test
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -4,7 +4,7 @@
 #include <cmath>
 #include <utility>
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 void Rate::update(double seconds, double count) {
   constexpr double kWindow = 10;
@@ -70,4 +70,4 @@ double Forecast::seconds_at(double step) const {
                    (step - before.count) / (after->count - before.count));
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

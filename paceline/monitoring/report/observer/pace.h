@@ -5,7 +5,7 @@
 #include <vector>
 
 // These classes tell how fast a counter grows. All times are seconds.
-namespace paceline::report {
+namespace paceline::monitoring {
 
 struct Reading {
   double seconds = 0;  // Time at which the counter first had the value.
@@ -44,4 +44,4 @@ class Forecast {
   std::optional<double> seconds_per_step_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 #include "paceline/core/alerts.h"
 #include "paceline/monitoring/report/frame.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // A new coordinator may begin to train before all workers have found it.
@@ -80,4 +80,4 @@ Json PartitionStatus::to_json(const core::RunStats& stats, const Json& workers) 
   return all;
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/observer/alert_log.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Returns true if the run cannot train, because no host holds some partition.
 bool waits_for_partitions(const core::RunStats& stats);
@@ -32,4 +32,4 @@ class PartitionStatus {
   std::optional<double> trains_since_;     // Time of this coordinator's first frame of training.
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -3,7 +3,7 @@
 
 #include "paceline/monitoring/report/observer/lane.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 // The coordinator sees when a step's transfers and waits begin: the worker receives from its
@@ -127,4 +127,4 @@ std::unique_ptr<Lane> make_policy_lane(Timeline& timeline, std::uint32_t worker)
   return std::make_unique<PolicyLane>(timeline, worker);
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -1,6 +1,6 @@
 #include "paceline/monitoring/report/observer/timeline.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 void Timeline::begin(std::uint32_t worker, WorkerState state, double at) {
   if (worker >= lanes_.size()) lanes_.resize(std::size_t{worker} + 1);
@@ -66,4 +66,4 @@ Timeline::Totals Timeline::totals(std::uint32_t worker) const {
   return worker < lanes_.size() ? lanes_[worker].drained : Totals{};
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -8,7 +8,7 @@
 
 #include "paceline/monitoring/report/frame.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // A Timeline turns changes of the workers' states into spans and totals. A live run and the
 // simulator both feed it. A worker's spans never overlap, and leave no gap after its first one.
@@ -47,4 +47,4 @@ class Timeline {
   std::deque<LeftOut> left_out_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -6,7 +6,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace timeline_test {
 
 // The second implementation paints each whole second of a worker. An empty one is -1.
@@ -61,4 +61,4 @@ TEST(TimelineTest, KeepsTheNewestSpansAndCountsAll) {
 }
 
 }  // namespace timeline_test
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

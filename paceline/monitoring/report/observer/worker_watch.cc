@@ -5,7 +5,7 @@
 
 #include "paceline/monitoring/report/frame.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 namespace {
 
 constexpr std::uint64_t kMaxByteCount = 1ULL << 62U;
@@ -116,4 +116,4 @@ Json WorkerWatch::to_json(double seconds) const {
           {"heard_seconds", heard_ ? Json(std::max(0.0, seconds - *heard_)) : Json()}};
 }
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

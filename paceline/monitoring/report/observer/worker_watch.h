@@ -10,7 +10,7 @@
 #include "paceline/monitoring/report/observer/pace.h"
 #include "paceline/monitoring/report/observer/timeline.h"
 
-namespace paceline::report {
+namespace paceline::monitoring {
 
 // Returns the totals by the names of the worker states, each times `factor`.
 Json worker_states_json(const Timeline::Totals& totals, double factor = 1);
@@ -83,4 +83,4 @@ class WorkerWatch {
   Rate busy_;
 };
 
-}  // namespace paceline::report
+}  // namespace paceline::monitoring

@@ -13,7 +13,7 @@
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 using Indices = std::vector<std::uint32_t>;
@@ -344,4 +344,4 @@ std::vector<PartitionGroup> plan_groups(const GroupingProblem& problem, const Co
   return best.groups;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -10,7 +10,7 @@
 // Chooses the groups of a repetition code for workers of unequal speed (ADR 32). That is scheduling
 // on unrelated machines, which is NP-hard. So the planner begins with the groups for equal speeds,
 // and improves them by local search.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // All its workers compute all its partitions, and the first answer counts.
 struct PartitionGroup {
@@ -66,4 +66,4 @@ GroupScore score_of(const GroupingProblem& problem, const std::vector<PartitionG
 // and its effort is limited to some milliseconds.
 std::vector<PartitionGroup> plan_groups(const GroupingProblem& problem, const CodeLibrary& codes);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -9,7 +9,7 @@
 #include "paceline/core/alerts.h"
 #include "paceline/core/sample_order.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // A worker is away for a moment when it restarts, or looks for a new coordinator.
@@ -67,7 +67,7 @@ Regrouping::Regrouping(Parts parts)
 
 void Regrouping::released(const PushId& push) {
   const std::span<const std::uint32_t> partitions = strategy_.partitions_of(push.worker);
-  const double share = share_of(partitions, strategy_.holders().sizes());
+  const double share = core::share_of(partitions, strategy_.holders().sizes());
   if (!speeds_.last_exchange(push.worker)) gain_.expect_new_speeds(out_.now());
   speeds_.released(push, {partitions.size(), share}, out_.now());
 }
@@ -178,8 +178,8 @@ std::unique_ptr<CodeGroup> Regrouping::change_to(const std::vector<PartitionGrou
   if (!next->works_with(ready_)) return nullptr;
   gain_.reset();
   worked_at_ = out_.now();
-  out_.log(Level::Info, cat("the partitions go to ", groups.size(), " new groups of ",
-                            members_of(groups), " workers in all: ", reason));
+  out_.log(core::Level::Info, cat("the partitions go to ", groups.size(), " new groups of ",
+                                  members_of(groups), " workers in all: ", reason));
   return next;
 }
 
@@ -217,7 +217,8 @@ void Regrouping::warn_of_lost_tolerance(const GroupingProblem& problem,
     }
   }
   exposed_ = std::move(exposed);
-  if (!news.empty()) out_.log(Level::Warning, strategy_.partitioned_group().warning_for(news));
+  if (!news.empty())
+    out_.log(core::Level::Warning, strategy_.partitioned_group().warning_for(news));
 }
 
 // The slowest group is to blame if the others wait for it, and if a worker that lacks its
@@ -250,10 +251,10 @@ void Regrouping::warn_of_slow_host(const GroupingProblem& problem,
   if (out_.now() - slow_since_->second < LastingGain::kMinPatience) return;
   if (!named_slow_.insert(slow).second) return;
   out_.log(
-      Level::Warning,
+      core::Level::Warning,
       cat("each step waits for ", name_of(stats_, slow), ", which needs ",
           milliseconds_text(seconds(*slowest)), ". The faster ", name_of(stats_, ready_[helper]),
           " lacks ", strategy_.holders().describe(lacking), ". Copy that data to a faster host"));
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

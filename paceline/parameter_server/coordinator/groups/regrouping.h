@@ -11,7 +11,7 @@
 #include "paceline/parameter_server/coordinator/groups/worker_speeds.h"
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Says whether a gain in speed has lasted long enough for new groups.
 //
@@ -46,10 +46,10 @@ class Regrouping {
  public:
   struct Parts {
     const CoordinatorOptions& options;
-    Outbox& out;
+    core::Outbox& out;
     const Roster& roster;
     const Strategy& strategy;  // It splits the data.
-    const RunStats& stats;
+    const core::RunStats& stats;
   };
   explicit Regrouping(Parts parts);
 
@@ -76,10 +76,10 @@ class Regrouping {
   void warn_of_slow_host(const GroupingProblem& problem, const std::vector<PartitionGroup>& groups);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   const Roster& roster_;
   const Strategy& strategy_;
-  const RunStats& stats_;
+  const core::RunStats& stats_;
 
   WorkerSpeeds speeds_;
   LastingGain gain_;
@@ -94,4 +94,4 @@ class Regrouping {
   std::set<WorkerId> named_slow_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

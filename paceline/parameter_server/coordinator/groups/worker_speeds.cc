@@ -5,7 +5,7 @@
 #include <utility>
 #include <vector>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::size_t kMinTimes = 3;  // The first one may include a warm-up.
@@ -146,4 +146,4 @@ std::optional<Time> WorkerSpeeds::last_exchange(WorkerId id) const {
   return found == workers_.end() ? std::nullopt : std::optional(found->second.exchanged);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -10,7 +10,7 @@
 #include "paceline/base/time.h"
 #include "paceline/parameter_server/coordinator/groups/group_planner.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Measures how fast the workers of a run on partitioned data are.
 //
@@ -83,4 +83,4 @@ class WorkerSpeeds {
   std::map<WorkerId, Worker> workers_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

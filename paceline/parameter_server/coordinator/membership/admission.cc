@@ -5,7 +5,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 Admission::Admission(Parts parts)
     : options_(parts.options),
@@ -33,21 +33,22 @@ void Admission::configure_all() {
 
 void Admission::restore(std::uint32_t server, const protocol::Configure& configure) {
   restored_at_[server] = detector_.last_ping();
-  const Checkpoint& checkpoint = *options_.model_for_servers();
-  const Payload part = part_of(checkpoint, roster_.tensors(), configure.begin, configure.count,
-                               configure.optimizer_configs, options_.make_draft);
+  const core::Checkpoint& checkpoint = *options_.model_for_servers();
+  const Payload part =
+      core::part_of(checkpoint, roster_.tensors(), configure.begin, configure.count,
+                    configure.optimizer_configs, options_.make_draft);
   const bool has_state = size_of(part) > configure.count * sizeof(float);
   const bool had_state = !checkpoint.optimizer_configs.empty();
   if (had_state && server == 0 &&
       !std::ranges::equal(configure.optimizer_configs, checkpoint.optimizer_configs,
-                          keep_same_state)) {
-    out_.log(Level::Warning,
+                          core::keep_same_state)) {
+    out_.log(core::Level::Warning,
              "the optimizer differs from the checkpoint's, and starts with an empty state");
   }
   out_.send(server_node(server),
             protocol::Initialise{
                 checkpoint.version,
-                has_state ? scalars_of(checkpoint, roster_.tensors()) : std::vector<float>(),
+                has_state ? core::scalars_of(checkpoint, roster_.tensors()) : std::vector<float>(),
                 checkpoint.progress()},
             part);
 }
@@ -61,21 +62,21 @@ void Admission::server_answered(std::uint32_t server, std::uint64_t ping) {
 void Admission::refuse(NodeId node, const std::string& why) {
   // The process's own host shows the reason too.
   const bool is_remote = node.role == Role::Worker && roster_.is_remote({node.index});
-  out_.log(is_remote ? Level::Warning : Level::Info, cat("refused ", to_string(node), ": ", why),
-           about(node));
+  out_.log(is_remote ? core::Level::Warning : core::Level::Info,
+           cat("refused ", to_string(node), ": ", why), core::about(node));
   out_.send(node, protocol::Expelled{0, why});
 }
 
 Status Admission::check(WorkerId worker, const protocol::Join& join) {
   if (options_.history.resume && !roster_.has_model()) {
-    if (auto ok = check_resume(*options_.history.resume, join.profile, join.untrained); !ok)
+    if (auto ok = core::check_resume(*options_.history.resume, join.profile, join.untrained); !ok)
       return ok;
   }
   if (options_.history.resume) {
-    const BatchSplit saved = BatchSplit::of(options_.history.resume->start);
-    if (auto ok = BatchSplit::of(join.start).fits(saved); !ok) return ok;
+    const core::BatchSplit saved = core::BatchSplit::of(options_.history.resume->start);
+    if (auto ok = core::BatchSplit::of(join.start).fits(saved); !ok) return ok;
     if (auto ok = fits(*options_.history.resume, join.tensors, join.dataset_size); !ok) return ok;
-    if (auto ok = check_inputs(join, options_.history.resume->inputs); !ok) return ok;
+    if (auto ok = core::check_inputs(join, options_.history.resume->inputs); !ok) return ok;
   }
   return roster_.fits(worker_node(worker), join);
 }
@@ -88,7 +89,7 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
     return std::nullopt;
   }
   if (is_first && options_.history.resume)
-    note_edits(stats_, out_, *options_.history.resume, join.profile, join.untrained);
+    core::note_edits(stats_, out_, *options_.history.resume, join.profile, join.untrained);
   stats_.start = roster_.start();
   const bool was_in = roster_.is_in(worker);
   const auto [status, incarnation] = roster_.admit(worker, join, out_.now());
@@ -100,13 +101,13 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
   }
   if (incarnation == 0) return std::nullopt;
   const bool is_new = status == Roster::JoinStatus::Admitted;
-  if (is_new) note_profile(stats_, out_, worker, join.profile, roster_.profile());
+  if (is_new) core::note_profile(stats_, out_, worker, join.profile, roster_.profile());
   return Admitted{.is_new = is_new, .replaces = is_new && was_in, .is_first = is_first};
 }
 
 void Admission::welcome(WorkerId worker, const Admitted& admitted, bool is_adopted) {
   if (admitted.is_new) {
-    out_.log(Level::Info,
+    out_.log(core::Level::Info,
              cat("worker ", worker, " is in (incarnation ", roster_.incarnation(worker), ")",
                  is_adopted ? ", and goes on with its step" : ""));
   }
@@ -150,4 +151,4 @@ void Admission::readmit_all(const std::string& why) {
   }
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 #include "paceline/parameter_server/coordinator/membership/failure_detector.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Lets servers, workers and the evaluator into the run, and tells each what it needs to begin: its
 // shard, the addresses of the servers, and the first parameters.
@@ -16,11 +16,11 @@ class Admission {
  public:
   struct Parts {
     const CoordinatorOptions& options;
-    Outbox& out;
+    core::Outbox& out;
     Roster& roster;
     Strategy& strategy;
     const FailureDetector& detector;
-    RunStats& stats;
+    core::RunStats& stats;
   };
   explicit Admission(Parts parts);
 
@@ -58,13 +58,13 @@ class Admission {
   void restore(std::uint32_t server, const protocol::Configure& configure);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
   Strategy& strategy_;
   const FailureDetector& detector_;
-  RunStats& stats_;
+  core::RunStats& stats_;
   // [servers] The number of the last ping before the server got its part of the checkpoint.
   std::vector<std::optional<std::uint64_t>> restored_at_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

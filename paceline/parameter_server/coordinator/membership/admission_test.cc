@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using AdmissionTest = CoordinatorTest;
 
@@ -18,24 +18,24 @@ TEST_F(AdmissionTest, CutsTheParametersOverTheServersAndAsksOneToInitialise) {
 // Workers of other hosts: the run's model is not theirs to say, and nobody waits for them.
 TEST_F(AdmissionTest, AnotherHostBringsWorkersAtAnyTime) {
   make("asp", 1);
-  const auto is_refused = [&](const Outputs& answer) {
+  const auto is_refused = [&](const core::Outputs& answer) {
     return !sent<protocol::Expelled>(answer).empty();
   };
   EXPECT_THAT(join(1, 9), IsEmpty()) << "the news of its machine is still to come";
-  step(MachinesChanged{
+  step(core::MachinesChanged{
       {{.workers = 1, .is_local = true}, {.first_worker = 1, .workers = 2, .id = 1}}});
   servers_in();
   EXPECT_THAT(join(1, 9), IsEmpty()) << "it comes before the run's own worker, and asks again";
   join(0, 100);
   for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
   ASSERT_FALSE(is_refused(join(1, 9)));
-  step(PeerDown{worker_node({1}), "it has gone again"});
+  step(core::PeerDown{worker_node({1}), "it has gone again"});
   EXPECT_THAT(sent<protocol::Lease>(say(worker_node({0}), protocol::Ready{1})), SizeIs(1))
       << "it starts alone";
   protocol::Join caching = joining(10, 1);
   caching.caches_model = true;
   say(worker_node({2}), caching);
-  const Outputs begun = say(worker_node({2}), protocol::Ready{3});
+  const core::Outputs begun = say(worker_node({2}), protocol::Ready{3});
   EXPECT_THAT(sent<protocol::Lease>(begun), SizeIs(1));
   EXPECT_THAT(receivers<protocol::CommitMarker>(begun), ElementsAre(worker_node({2})))
       << "its host may have to lead the run";
@@ -56,9 +56,9 @@ TEST_F(AdmissionTest, AWorkerThatJoinsAnewBeforeItWasMissedHasLeft) {
 TEST_F(AdmissionTest, TheEarlierIncarnationIsToldSoAndChangesNothing) {
   make("asp");
   start();
-  step(PeerDown{worker_node({1}), "reset"});
+  step(core::PeerDown{worker_node({1}), "reset"});
   join(1, 101, 2);
-  const Outputs outputs = say(worker_node({1}), protocol::Ask{2, 0});
+  const core::Outputs outputs = say(worker_node({1}), protocol::Ask{2, 0});
   EXPECT_THAT(sent<protocol::Expelled>(outputs), SizeIs(1));
   EXPECT_EQ(sent<protocol::Expelled>(outputs)[0].incarnation, 2U);
   EXPECT_THAT(sent<protocol::Lease>(outputs), IsEmpty());
@@ -70,18 +70,18 @@ TEST_F(AdmissionTest, AFaultOfAnotherHostsWorkerRemovesOnlyThatWorker) {
   make("asp");
   join(1, 101);
   start();
-  for (std::uint64_t attempt = 2; attempt < kMaxFailures + 10; ++attempt) {
+  for (std::uint64_t attempt = 2; attempt < core::kMaxFailures + 10; ++attempt) {
     EXPECT_FALSE(stop_of(say(worker_node({0}), protocol::Failed{ExitCode::Bug, "no"})));
     join(0, 100, attempt);
   }
-  EXPECT_THAT(stats().failures, SizeIs(kMaxFailures));
+  EXPECT_THAT(stats().failures, SizeIs(core::kMaxFailures));
   for (const std::uint64_t attempt : {5000U, 5001U}) {
     EXPECT_THAT(sent<protocol::Welcome>(join(0, 100, attempt)), SizeIs(1));
-    EXPECT_FALSE(stop_of(step(PeerDown{worker_node({0}), "a malformed frame", true})));
+    EXPECT_FALSE(stop_of(step(core::PeerDown{worker_node({0}), "a malformed frame", true})));
   }
   EXPECT_THAT(sent<protocol::Expelled>(join(0, 100, 5002)), SizeIs(1));
   options_.machines[1].id = 2;
-  step(MachinesChanged{options_.machines});
+  step(core::MachinesChanged{options_.machines});
   EXPECT_THAT(sent<protocol::Welcome>(join(0, 200)), SizeIs(1)) << "a new host has the rank";
 }
 
@@ -104,7 +104,7 @@ TEST_F(AdmissionTest, RefusesWhoDoesNotFit) {
 }
 
 TEST_F(AdmissionTest, ACheckpointOfAnotherModelIsRefused) {
-  auto checkpoint = std::make_shared<Checkpoint>();
+  auto checkpoint = std::make_shared<core::Checkpoint>();
   checkpoint->tensors = {{"v", {10}}};
   checkpoint->dataset_size = 100;
   options_.history.resume = checkpoint;
@@ -116,7 +116,7 @@ TEST_F(AdmissionTest, ACheckpointOfAnotherModelIsRefused) {
 TEST_F(AdmissionTest, AScriptsOptimizerBecomesThatOfTheServers) {
   make("bsp", 1, 100);
   servers_in();
-  step(PeerUp{worker_node({0})});
+  step(core::PeerUp{worker_node({0})});
   protocol::Join join = joining(7, 1);
   join.optimizer_configs = {to_protocol({.momentum = 0.9}), to_protocol({.name = "adamw"})};
   join.reads_ahead = 5;
@@ -134,4 +134,4 @@ TEST_F(AdmissionTest, AScriptsOptimizerBecomesThatOfTheServers) {
   EXPECT_THAT(sent<protocol::Expelled>(say(worker_node({0}), join)).at(0).why, HasSubstr("lion"));
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

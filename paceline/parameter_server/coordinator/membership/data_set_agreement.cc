@@ -9,7 +9,7 @@
 #include "paceline/core/alerts.h"
 #include "paceline/parameter_server/data_set.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kRepeatSetNotice = std::chrono::minutes(1);
@@ -80,7 +80,7 @@ void DataSetAgreement::take(WorkerId worker, const protocol::OwnPartitions& own)
   if (known == waiting_.end() || known->second != own) {
     if (waiting_.empty()) {
       waits_since_ = out_.now();
-      reminder_ = Reminder(out_.now(), kRepeatSetNotice);
+      reminder_ = core::Reminder(out_.now(), kRepeatSetNotice);
     }
     waiting_.erase(worker);
     if (const Status fits = check_against_others(worker, own); !fits)
@@ -123,7 +123,7 @@ std::uint32_t DataSetAgreement::wanted_hosts() const {
 // later.
 DataSetAgreement::Attendance DataSetAgreement::attendance() const {
   Attendance found;
-  for (const Machine& machine : roster_.machines().all()) {
+  for (const core::Machine& machine : roster_.machines().all()) {
     if (!machine.is_present) continue;
     const std::size_t late_before = found.late.size();
     bool has_stated = machine.workers == 0;
@@ -142,7 +142,7 @@ DataSetAgreement::Attendance DataSetAgreement::attendance() const {
 
 // Returns null while the set is unknown, and a set without partitions if the run has none.
 std::optional<protocol::DataPartitions> DataSetAgreement::find_set() const {
-  const RunHistory& history = options_.history;
+  const core::RunHistory& history = options_.history;
   if (roster_.has_model()) return parse_data_set(roster_.inputs());
   if (!stats_.model.data_set.names.empty()) return stats_.model.data_set;
   if (history.resume) return parse_data_set(history.resume->inputs);
@@ -179,37 +179,37 @@ void DataSetAgreement::answer_if_known() {
 // The worker's own host shows the reason too.
 void DataSetAgreement::refuse(WorkerId worker, const Error& error) {
   const NodeId node = worker_node(worker);
-  out_.log(roster_.is_remote(worker) ? Level::Warning : Level::Info,
-           cat("refused ", to_string(node), ": ", to_string(error)), about(node));
+  out_.log(roster_.is_remote(worker) ? core::Level::Warning : core::Level::Info,
+           cat("refused ", to_string(node), ": ", to_string(error)), core::about(node));
   out_.send(node, protocol::Expelled{0, to_string(error)});
 }
 
-std::optional<Stop> DataSetAgreement::tick() {
+std::optional<core::Stop> DataSetAgreement::tick() {
   answer_if_known();
   if (!is_waiting()) return std::nullopt;
   const auto [hosts, late, ended] = attendance();
   if (!ended.empty() && !has_trained()) {
-    return Stop{ExitCode::Failed, cat(join(ended),
-                                      " has ended before it stated its partitions, so "
-                                      "the training set might lack some data")};
+    return core::Stop{ExitCode::Failed, cat(join(ended),
+                                            " has ended before it stated its partitions, so "
+                                            "the training set might lack some data")};
   }
   const std::uint32_t wanted = wanted_hosts();
   const std::string state = cat(hosts, " of ", std::max(hosts, wanted), " hosts have",
                                 late.empty() ? "" : cat("; still starting: ", join(late)));
   const Duration left = options_.quorum.timeout - (out_.now() - waits_since_);
   if (left <= Duration{}) {
-    return Stop{ExitCode::Failed, cat("not all hosts have stated their partitions within ",
-                                      seconds_text(options_.quorum.timeout), " (", state,
-                                      "). Start the other hosts, name fewer with --on or "
-                                      "--min-machines, or wait longer with --set "
-                                      "cluster.join_timeout=SECONDS")};
+    return core::Stop{ExitCode::Failed, cat("not all hosts have stated their partitions within ",
+                                            seconds_text(options_.quorum.timeout), " (", state,
+                                            "). Start the other hosts, name fewer with --on or "
+                                            "--min-machines, or wait longer with --set "
+                                            "cluster.join_timeout=SECONDS")};
   }
   const bool is_news = hosts < wanted && std::exchange(reported_hosts_, hosts) != hosts;
   if (is_news || reminder_.is_due(out_.now())) {
-    out_.log(Level::Warning, cat("waiting up to ", fixed(to_seconds(left), 0),
-                                 " s for the hosts to state their partitions (", state, ")"));
+    out_.log(core::Level::Warning, cat("waiting up to ", fixed(to_seconds(left), 0),
+                                       " s for the hosts to state their partitions (", state, ")"));
   }
   return std::nullopt;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A script needs the length of its training set before it can create its scheduler, and so before
 // it joins the run. If the data is partitioned, each script therefore states its own partitions
@@ -19,15 +19,15 @@ namespace paceline::core::ps {
 //   (3) a script waits for the set at most options.quorum.timeout.
 class DataSetAgreement {
  public:
-  DataSetAgreement(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-                   RunStats& stats)
+  DataSetAgreement(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
+                   core::RunStats& stats)
       : options_(options), out_(out), roster_(roster), stats_(stats) {}
 
   // The worker repeats its message until it gets the set, or a refusal.
   void take(WorkerId worker, const protocol::OwnPartitions& own);
   void forget(WorkerId worker) { waiting_.erase(worker); }  // Its process or its host is gone.
   // Returns why the run must end, once the wait is too long.
-  std::optional<Stop> tick();
+  std::optional<core::Stop> tick();
   bool is_waiting() const { return !waiting_.empty(); }
 
  private:
@@ -47,13 +47,13 @@ class DataSetAgreement {
   void refuse(WorkerId worker, const Error& error);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   const Roster& roster_;
-  RunStats& stats_;
+  core::RunStats& stats_;
   std::map<WorkerId, protocol::OwnPartitions> waiting_;
   Time waits_since_{};
-  Reminder reminder_;
+  core::Reminder reminder_;
   std::uint32_t reported_hosts_ = 0;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

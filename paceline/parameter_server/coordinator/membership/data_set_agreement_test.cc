@@ -1,7 +1,7 @@
 #include "paceline/parameter_server/data_set.h"
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 class DataSetAgreementTest : public CoordinatorTest {
  protected:
@@ -13,12 +13,12 @@ class DataSetAgreementTest : public CoordinatorTest {
     options_.stream_unit = StreamUnit::Batches;
     make("bsp", 1);
   }
-  Outputs state(std::uint32_t worker, std::vector<std::string> names,
-                std::vector<std::uint64_t> sizes, bool is_named = true) {
+  core::Outputs state(std::uint32_t worker, std::vector<std::string> names,
+                      std::vector<std::uint64_t> sizes, bool is_named = true) {
     const protocol::DataPartitions own{.sizes = std::move(sizes), .names = std::move(names)};
     return step_in(worker_node({worker}), protocol::OwnPartitions{"host", own, is_named});
   }
-  static std::string refusal(const Outputs& outputs) {
+  static std::string refusal(const core::Outputs& outputs) {
     const auto expelled = sent<protocol::Expelled>(outputs);
     return expelled.empty() ? "" : expelled[0].why;
   }
@@ -44,10 +44,10 @@ TEST_F(DataSetAgreementTest, AScriptThatEndsFirstDoesNotShrinkTheSet) {
   options_.stream_unit = StreamUnit::Batches;
   make("bsp", 2);
   state(0, {"north"}, {3});
-  step(ProcessDied{.node = worker_node({1}), .exit_code = 1});
-  const Outputs outputs = step(TimerFired{TimerId::Tick});
+  step(core::ProcessDied{.node = worker_node({1}), .exit_code = 1});
+  const core::Outputs outputs = step(core::TimerFired{core::TimerId::Tick});
   EXPECT_THAT(sent<protocol::DataSet>(outputs), IsEmpty());
-  EXPECT_THAT(stop_of(outputs).value_or(Stop{}).why, HasSubstr("worker 1 has ended"));
+  EXPECT_THAT(stop_of(outputs).value_or(core::Stop{}).why, HasSubstr("worker 1 has ended"));
 }
 
 TEST_F(DataSetAgreementTest, OnlyNamedPartitionsOfOneSizeAreCopies) {
@@ -66,13 +66,13 @@ TEST_F(DataSetAgreementTest, ALaterCoordinatorAndAResumeKeepTheSet) {
   make("bsp", 1);
   EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), ElementsAre(north_and_south({1})));
 
-  Checkpoint checkpoint{.inputs = data_set_text(north_and_south({}).partitions)};
-  options_.history = {.resume = std::make_shared<Checkpoint>(checkpoint)};
+  core::Checkpoint checkpoint{.inputs = data_set_text(north_and_south({}).partitions)};
+  options_.history = {.resume = std::make_shared<core::Checkpoint>(checkpoint)};
   make("bsp", 1);
   EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), ElementsAre(north_and_south({1})));
 
   checkpoint.inputs = R"({"partitions": ["south"], "samples": [5, 0]})";
-  options_.history = {.resume = std::make_shared<Checkpoint>(checkpoint)};
+  options_.history = {.resume = std::make_shared<core::Checkpoint>(checkpoint)};
   make("bsp", 1);
   EXPECT_THAT(refusal(state(0, {"south"}, {5})), HasSubstr("without paceline.partitioned()"));
 }
@@ -82,13 +82,13 @@ TEST_F(DataSetAgreementTest, TheWaitOutlastsTheStartTimeoutAndEndsAtItsOwn) {
   options_.timeouts.server = std::chrono::hours(1);
   make_hosts(1, 2);
   state(0, {"north"}, {3});
-  std::optional<Stop> stop;
+  std::optional<core::Stop> stop;
   while (!stop) {
     now_ += std::chrono::milliseconds(250);
-    stop = stop_of(step(TimerFired{TimerId::Tick}));
+    stop = stop_of(step(core::TimerFired{core::TimerId::Tick}));
   }
   EXPECT_THAT(stop->why, HasSubstr("within 1000"));
   EXPECT_THAT(stop->why, HasSubstr("1 of 2 hosts"));
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr Duration kPingEvery = std::chrono::seconds(1);
@@ -16,7 +16,7 @@ constexpr Duration kWarnEvery = std::chrono::minutes(1);  // of one worker that 
 
 void FailureDetector::start() {
   ticked_ = out_.now();
-  reminder_ = Reminder(out_.now());
+  reminder_ = core::Reminder(out_.now());
   roster_.forgive_silence(out_.now());
 }
 
@@ -49,9 +49,9 @@ std::optional<std::uint32_t> FailureDetector::lost_server(std::vector<Duration>&
     if (counted > options_.timeouts.server) {
       lost = lost.value_or(s);
     } else if (counted > options_.timeouts.silence && reminder_.is_due(out_.now())) {
-      out_.log(Level::Warning, cat("everybody waits for ", to_string(server_node(s)),
-                                   ", silent for ", seconds_text(silence[s]), " (up to ",
-                                   seconds_text(options_.timeouts.server), ")"));
+      out_.log(core::Level::Warning, cat("everybody waits for ", to_string(server_node(s)),
+                                         ", silent for ", seconds_text(silence[s]), " (up to ",
+                                         seconds_text(options_.timeouts.server), ")"));
     }
   }
   return lost;
@@ -72,10 +72,10 @@ void FailureDetector::warn_of(WorkerId worker) {
   const auto [warned, is_first] = warned_.try_emplace(worker, out_.now());
   if (!is_first && out_.now() - warned->second < kWarnEvery) return;
   warned->second = out_.now();
-  out_.log(Level::Warning,
+  out_.log(core::Level::Warning,
            cat("worker ", worker, " has been silent for ", seconds_text(kShortSilence), "; after ",
                seconds_text(options_.timeouts.silence), " it counts as lost"),
-           topic_of(Topic::Kind::Silent, worker_node(worker)));
+           core::topic_of(core::Topic::Kind::Silent, worker_node(worker)));
 }
 
 bool FailureDetector::is_evaluator_silent() {
@@ -83,4 +83,4 @@ bool FailureDetector::is_evaluator_silent() {
   return evaluator.in && out_.now() - evaluator.heard > 4 * options_.timeouts.silence;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -14,7 +14,7 @@
 // A frozen process or a host without power closes no connection. Under BSP all workers would wait
 // for it for ever. So silence counts as a failure. Workers and servers have different limits:
 // another worker can take a worker's samples, but a server may hold the only copy of its shard.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Pings every process, and names those that have been silent for too long or cannot read what they
 // are sent. The coordinator acts on its verdicts.
@@ -22,7 +22,7 @@ namespace paceline::core::ps {
 // Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class FailureDetector {
  public:
-  FailureDetector(const CoordinatorOptions& options, Outbox& out, Roster& roster)
+  FailureDetector(const CoordinatorOptions& options, core::Outbox& out, Roster& roster)
       : options_(options), out_(out), roster_(roster) {}
 
   void start();
@@ -52,14 +52,14 @@ class FailureDetector {
   void warn_of(WorkerId worker);
 
   const CoordinatorOptions& options_;
-  Outbox& out_;
+  core::Outbox& out_;
   Roster& roster_;
   Time ticked_{};
   Time pinged_{};
   std::uint64_t ping_ = 0;
-  Reminder reminder_;
+  core::Reminder reminder_;
   std::map<WorkerId, Time> warned_;
   std::map<WorkerId, std::uint32_t> refusals_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -1,6 +1,6 @@
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 using FailureDetectorTest = CoordinatorTest;
 
@@ -11,7 +11,7 @@ TEST_F(FailureDetectorTest, ASilentWorkerIsNamedWithinThreeSecondsAndStaysIfItWa
   while ((now_ += milliseconds(250)) < seconds(10)) {
     for (const NodeId node : {server_node(0), server_node(1), worker_node({0})})
       say(node, protocol::Pong{});
-    for (const Log& line : all_of<Log>(step(TimerFired{TimerId::Tick}))) {
+    for (const core::Log& line : all_of<core::Log>(step(core::TimerFired{core::TimerId::Tick}))) {
       if (line.text.starts_with("worker 1 has been silent")) named.push_back(now_);
     }
   }
@@ -23,14 +23,14 @@ TEST_F(FailureDetectorTest, ASilentWorkerIsNamedWithinThreeSecondsAndStaysIfItWa
 TEST_F(FailureDetectorTest, AServerThatIsGoneIsNamedAfterItsGrace) {
   make("asp");
   start();
-  step(PeerDown{server_node(1), "reset"});
-  std::optional<Stop> stop;
+  step(core::PeerDown{server_node(1), "reset"});
+  std::optional<core::Stop> stop;
   while (!stop && now_ < seconds(100)) {
     now_ += milliseconds(250);
     for (const NodeId node : {server_node(0), worker_node({0}), worker_node({1})}) {
       say(node, protocol::Pong{});
     }
-    stop = stop_of(step(TimerFired{TimerId::Tick}));
+    stop = stop_of(step(core::TimerFired{core::TimerId::Tick}));
   }
   ASSERT_TRUE(stop.has_value());
   EXPECT_EQ(stop->exit_code, ExitCode::Failed);
@@ -41,14 +41,14 @@ TEST_F(FailureDetectorTest, AServerThatIsGoneIsNamedAfterItsGrace) {
 TEST_F(FailureDetectorTest, AWorkerThatCannotReadWhatItIsSentEndsTheRunTheSecondTime) {
   make("asp");
   start();
-  const PeerDown down{worker_node({1}), "a message that is too long", true};
-  EXPECT_EQ(stats().phase, Phase::Training);
+  const core::PeerDown down{worker_node({1}), "a message that is too long", true};
+  EXPECT_EQ(stats().phase, core::Phase::Training);
   step(down);
-  EXPECT_EQ(stats().phase, Phase::Training);
+  EXPECT_EQ(stats().phase, core::Phase::Training);
   join(1, 101, 2);
   say(worker_node({1}), protocol::Ready{3});
   step(down);
-  EXPECT_EQ(stats().phase, Phase::Finishing);
+  EXPECT_EQ(stats().phase, core::Phase::Finishing);
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

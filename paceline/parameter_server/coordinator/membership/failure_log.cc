@@ -5,33 +5,35 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
-void FailureLog::note(Failure failure) {
-  RunStats& stats = metrics_.stats();
+void FailureLog::note(core::Failure failure) {
+  core::RunStats& stats = metrics_.stats();
   const bool is_worker = failure.node.role == Role::Worker;
   failure.at = metrics_.since_start();
   if (is_worker) failure.at_step = stats.workers[failure.node.index].steps;
   // The agent tells the user of processes that end, but it does not see those of other hosts.
   const bool is_news = (is_worker && roster_.is_remote({failure.node.index})) ||
-                       failure.cause == FailureCause::Silence ||
-                       failure.cause == FailureCause::Late;
-  out_.log(is_news ? Level::Warning : Level::Info,
+                       failure.cause == core::FailureCause::Silence ||
+                       failure.cause == core::FailureCause::Late;
+  out_.log(is_news ? core::Level::Warning : core::Level::Info,
            cat(to_string(failure.node), " is out: ", failure.text),
-           topic_of(Topic::Kind::Lost, failure.node));
-  add_failure(stats, std::move(failure));
+           core::topic_of(core::Topic::Kind::Lost, failure.node));
+  core::add_failure(stats, std::move(failure));
 }
 
-void FailureLog::explain(Failure failure) {
-  std::vector<Failure>& all = metrics_.stats().failures;
-  const auto known = std::find_if(all.rbegin(), all.rend(),
-                                  [&](const Failure& other) { return other.node == failure.node; });
-  if (known != all.rend() && absorbs(*known, failure)) return;
-  const bool is_new = known == all.rend() || known->cause == FailureCause::Signal ||
-                      known->cause == FailureCause::Exit || known->cause == FailureCause::Memory ||
-                      known->cause == FailureCause::Hang;
+void FailureLog::explain(core::Failure failure) {
+  std::vector<core::Failure>& all = metrics_.stats().failures;
+  const auto known = std::find_if(all.rbegin(), all.rend(), [&](const core::Failure& other) {
+    return other.node == failure.node;
+  });
+  if (known != all.rend() && core::absorbs(*known, failure)) return;
+  const bool is_new = known == all.rend() || known->cause == core::FailureCause::Signal ||
+                      known->cause == core::FailureCause::Exit ||
+                      known->cause == core::FailureCause::Memory ||
+                      known->cause == core::FailureCause::Hang;
   if (is_new) return note(std::move(failure));
-  if (known->cause == FailureCause::Outlier) return;  // The run itself has ended the process.
+  if (known->cause == core::FailureCause::Outlier) return;  // The run itself has ended the process.
   known->cause = failure.cause;
   known->signal = failure.signal;
   known->exit_code = failure.exit_code;
@@ -40,7 +42,7 @@ void FailureLog::explain(Failure failure) {
 }
 
 ExitCode FailureLog::exit_code() const {
-  for (const Failure& failure : metrics_.stats().failures) {
+  for (const core::Failure& failure : metrics_.stats().failures) {
     for (const ExitCode code : {ExitCode::BadData, ExitCode::Refused}) {
       if (failure.exit_code == static_cast<int>(code)) return code;
     }
@@ -48,12 +50,12 @@ ExitCode FailureLog::exit_code() const {
   return ExitCode::Failed;
 }
 
-const Failure* FailureLog::last_of_a_worker() const {
-  const std::vector<Failure>& all = metrics_.stats().failures;
-  const auto found = std::find_if(all.rbegin(), all.rend(), [](const Failure& failure) {
+const core::Failure* FailureLog::last_of_a_worker() const {
+  const std::vector<core::Failure>& all = metrics_.stats().failures;
+  const auto found = std::find_if(all.rbegin(), all.rend(), [](const core::Failure& failure) {
     return failure.node.role == Role::Worker;
   });
   return found == all.rend() ? nullptr : &*found;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

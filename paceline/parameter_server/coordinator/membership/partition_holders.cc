@@ -7,7 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // The names come from a peer. A name that is blank or taken gets the partition's number.
@@ -25,7 +25,7 @@ std::vector<std::string> printable_names(std::span<const std::string> names) {
 
 }  // namespace
 
-void PartitionHolders::take(WorkerId worker, const Machine& host,
+void PartitionHolders::take(WorkerId worker, const core::Machine& host,
                             const protocol::DataPartitions& partitions) {
   if (partitions.sizes.size() < 2) return;
   sizes_ = partitions.sizes;
@@ -41,7 +41,7 @@ std::string PartitionHolders::name_of(std::uint32_t partition) const {
 std::string PartitionHolders::describe(std::span<const std::uint32_t> partitions) const {
   std::vector<std::string> names;
   for (const std::uint32_t partition : partitions) names.push_back(name_of(partition));
-  return name_partitions(names);
+  return core::name_partitions(names);
 }
 
 std::vector<std::uint32_t> PartitionHolders::of(WorkerId worker) const {
@@ -71,4 +71,4 @@ std::vector<std::uint32_t> PartitionHolders::missing(std::span<const WorkerId> w
   return partitions;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

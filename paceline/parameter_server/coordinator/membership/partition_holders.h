@@ -9,13 +9,13 @@
 #include "paceline/core/machine.h"
 #include "paceline/protocol/messages.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Knows which partitions of the data each worker holds (ADR 32). If the data has one partition, it
 // knows of none, and none is ever missing.
 class PartitionHolders {
  public:
-  void take(WorkerId worker, const Machine& host, const protocol::DataPartitions& partitions);
+  void take(WorkerId worker, const core::Machine& host, const protocol::DataPartitions& partitions);
 
   const std::vector<std::uint64_t>& sizes() const { return sizes_; }  // Empty until a worker joins.
   // Returns a printable name that no other partition has. Without names, it is the number.
@@ -37,4 +37,4 @@ class PartitionHolders {
   std::map<WorkerId, std::uint32_t> hosts_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

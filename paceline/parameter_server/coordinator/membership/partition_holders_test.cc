@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace partition_holders_test {
 
 TEST(PartitionHolders, APeersNamesBecomePrintableAndUnique) {
@@ -18,4 +18,4 @@ TEST(PartitionHolders, APeersNamesBecomePrintableAndUnique) {
 }
 
 }  // namespace partition_holders_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,7 +5,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // A worker is away for a moment when it restarts, or looks for a new coordinator.
@@ -20,17 +20,17 @@ bool PartitionWatch::computes(WorkerId worker, std::uint32_t partition) const {
   return partitions.empty() || std::ranges::binary_search(partitions, partition);
 }
 
-std::vector<PartitionStats> PartitionWatch::count_copies() const {
-  std::vector<PartitionStats> partitions;
+std::vector<core::PartitionStats> PartitionWatch::count_copies() const {
+  std::vector<core::PartitionStats> partitions;
   for (std::uint32_t p = 0; p < holders_.sizes().size(); ++p)
     partitions.push_back({holders_.name_of(p), holders_.sizes()[p]});
-  std::vector<std::set<const Machine*>> hosts(partitions.size());
+  std::vector<std::set<const core::Machine*>> hosts(partitions.size());
   for (const bool is_computing : {true, false}) {
     for (const WorkerId worker : roster_.ready_workers()) {
       for (const std::uint32_t p : holders_.of(worker)) {
         if (computes(worker, p) != is_computing) continue;
         if (!hosts[p].insert(roster_.machines().of(worker)).second) continue;
-        if (++partitions[p].copies > PartitionStats::kMaxListed) continue;
+        if (++partitions[p].copies > core::PartitionStats::kMaxListed) continue;
         partitions[p].holders.push_back(worker);
         if (is_computing) partitions[p].computed_by.push_back(worker);
       }
@@ -39,15 +39,16 @@ std::vector<PartitionStats> PartitionWatch::count_copies() const {
   return partitions;
 }
 
-std::optional<Stop> PartitionWatch::tick() {
+std::optional<core::Stop> PartitionWatch::tick() {
   const Time now = out_.now();
   if (!std::exchange(has_ticked_, true)) confirmed_at_ = now;
-  std::vector<PartitionStats> counted = count_copies();
+  std::vector<core::PartitionStats> counted = count_copies();
   if (counted.empty()) return std::nullopt;
-  const auto has_kept_its_copies = [](const PartitionStats& is, const PartitionStats& was) {
+  const auto has_kept_its_copies = [](const core::PartitionStats& is,
+                                      const core::PartitionStats& was) {
     return is.copies >= was.copies;
   };
-  std::vector<PartitionStats> before = stats_.partitions;
+  std::vector<core::PartitionStats> before = stats_.partitions;
   before.resize(counted.size());
   const bool is_new_wait = missing_.empty() && !holders_.missing(roster_.ready_workers()).empty();
   const bool is_loss = is_new_wait || !std::ranges::equal(counted, before, has_kept_its_copies);
@@ -57,14 +58,14 @@ std::optional<Stop> PartitionWatch::tick() {
     report(before);
   }
   if (missing_.empty() || now - missing_since_ < options_.quorum.timeout) return std::nullopt;
-  return Stop{ExitCode::Failed,
-              cat("no host has brought ", holders_.describe(missing_), " within ",
-                  seconds_text(options_.quorum.timeout),
-                  "; start or resume the run with that data. To wait longer, add --set "
-                  "cluster.join_timeout=SECONDS")};
+  return core::Stop{ExitCode::Failed,
+                    cat("no host has brought ", holders_.describe(missing_), " within ",
+                        seconds_text(options_.quorum.timeout),
+                        "; start or resume the run with that data. To wait longer, add --set "
+                        "cluster.join_timeout=SECONDS")};
 }
 
-void PartitionWatch::report(const std::vector<PartitionStats>& before) {
+void PartitionWatch::report(const std::vector<core::PartitionStats>& before) {
   std::vector<std::uint32_t> last_copies;
   std::vector<std::uint32_t> missing;
   for (std::uint32_t p = 0; p < before.size(); ++p) {
@@ -73,9 +74,10 @@ void PartitionWatch::report(const std::vector<PartitionStats>& before) {
     if (copies == 0) missing.push_back(p);
   }
   if (!last_copies.empty()) {
-    out_.log(Level::Warning, cat("only one host is left with ", holders_.describe(last_copies),
-                                 ". If it stalls or fails, the run waits. Join another host with "
-                                 "that data"));
+    out_.log(core::Level::Warning,
+             cat("only one host is left with ", holders_.describe(last_copies),
+                 ". If it stalls or fails, the run waits. Join another host with "
+                 "that data"));
   }
   if (missing == missing_) return;
   if (missing_.empty()) {
@@ -83,7 +85,7 @@ void PartitionWatch::report(const std::vector<PartitionStats>& before) {
     wants_checkpoint_ = true;
   }
   const Duration left = options_.quorum.timeout - (out_.now() - missing_since_);
-  out_.log(Level::Warning,
+  out_.log(core::Level::Warning,
            missing.empty() ? "each partition has a host now, so the wait is over"
                            : cat("no host of the run holds ", holders_.describe(missing),
                                  ". The run waits up to ", fixed(to_seconds(left), 0),
@@ -96,4 +98,4 @@ void PartitionWatch::postpone(Duration time) {
   missing_since_ += time;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

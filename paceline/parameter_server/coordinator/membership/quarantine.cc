@@ -7,10 +7,10 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
-constexpr GradientGuard::Measure kMeasure = GradientGuard::Measure::Gradient;
+constexpr core::GradientGuard::Measure kMeasure = core::GradientGuard::Measure::Gradient;
 // Norm from which a run's first gradient is suspect. It has nothing to be compared with.
 constexpr double kSuspectNorm = 100;
 
@@ -50,13 +50,13 @@ std::vector<PendingPush> Quarantine::screen(std::vector<PendingPush>& pushes) {
 std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pushes) {
   double samples = 0;
   for (const PendingPush& push : pushes) samples += static_cast<double>(count_of(push.trained));
-  std::vector<GradientGuard::Push> norms;
+  std::vector<core::GradientGuard::Push> norms;
   for (const PendingPush& push : pushes) {
     const auto own = static_cast<double>(count_of(push.trained));
     if (own > 0) norms.push_back({push.id.worker, push.norm, own / samples});
     // The suspect's samples may give no gradient at all on another worker.
     if (!push.failed.empty() && guard_.suspect()) {
-      guard_.learn(kMeasure, std::array{GradientGuard::Push{push.id.worker, HUGE_VAL}});
+      guard_.learn(kMeasure, std::array{core::GradientGuard::Push{push.id.worker, HUGE_VAL}});
     }
   }
   const bool is_first =
@@ -68,7 +68,7 @@ std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pu
 }
 
 void Quarantine::reject(WorkerId worker, const std::string& why) {
-  guard_.record_strike(worker, AlertKind::Outlier,
+  guard_.record_strike(worker, core::AlertKind::Outlier,
                        cat("has sent a corrupt push: ", why, ". The servers rejected it"));
   if (is_main(worker) && guard_.is_banned(worker)) main_waits_in_ = ledger_.samples();
   expelled_.push_back(worker);
@@ -99,7 +99,7 @@ void Quarantine::count_failures(std::span<const PendingPush> pushes) {
     const WorkerId worker = found->first;
     --found->second;
     guard_.record_strike(
-        worker, AlertKind::Outlier,
+        worker, core::AlertKind::Outlier,
         "had no finite gradient, several times in a row. Other workers trained its "
         "samples without trouble");
     if (!guard_.is_banned(worker)) continue;
@@ -120,4 +120,4 @@ bool Quarantine::holds_back(WorkerId worker) const {
   return worker == guard_.suspect() || (is_main(worker) && main_waits_in_ == ledger_.samples());
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

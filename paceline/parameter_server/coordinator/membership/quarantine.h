@@ -12,7 +12,7 @@
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 #include "paceline/parameter_server/coordinator/push_tracker.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Applies the GradientGuard's decisions to the roles with servers. A worker whose push is left out
 // begins a new incarnation. It then waits until other workers have trained the samples of that
@@ -25,8 +25,8 @@ namespace paceline::core::ps {
 class Quarantine {
  public:
   struct Parts {
-    Outbox& out;
-    RunStats& stats;
+    core::Outbox& out;
+    core::RunStats& stats;
     const Roster& roster;
     const Ledger& ledger;
   };
@@ -58,7 +58,7 @@ class Quarantine {
   const Roster& roster_;
   const Ledger& ledger_;
   const bool has_main_worker_;
-  GradientGuard guard_;
+  core::GradientGuard guard_;
   std::vector<Batch> suspect_samples_;        // Samples of the suspect's push.
   std::map<WorkerId, std::uint64_t> failed_;  // Consecutive pushes without a gradient.
   std::vector<WorkerId> expelled_;
@@ -67,4 +67,4 @@ class Quarantine {
   std::optional<std::uint64_t> main_was_alone_in_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

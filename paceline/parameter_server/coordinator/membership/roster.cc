@@ -11,7 +11,7 @@
 #include "paceline/core/agreement.h"
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr std::uint64_t kMaxDatasetSize = std::uint64_t{1} << 48U;  // No data set is larger.
@@ -60,13 +60,13 @@ Roster::Roster(const CoordinatorOptions& options, const Strategy& strategy)
 
 // ---- machines ----
 
-Machines::Change Roster::update(std::vector<Machine> machines) {
-  Machines::Change change = machines_.update(std::move(machines));
+core::Machines::Change Roster::update(std::vector<core::Machine> machines) {
+  core::Machines::Change change = machines_.update(std::move(machines));
   workers_.resize(machines_.ranks(), Worker{.is_dead = true});
   return change;
 }
 
-void Roster::settle(const Machines::Change& change) {
+void Roster::settle(const core::Machines::Change& change) {
   for (const WorkerId worker : change.gone) ended(worker);
   for (const WorkerId worker : change.come) workers_[worker.value].is_dead = false;
 }
@@ -76,7 +76,7 @@ Duration Roster::transfer_time() const {
   constexpr double kUnknownLink = 1e6;                      // bytes per second
   double slowest = std::numeric_limits<double>::infinity();
   bool are_spread = false;
-  for (const Machine& machine : machines_.all()) {
+  for (const core::Machine& machine : machines_.all()) {
     if (!machine.is_local && machine.servers.empty()) continue;
     are_spread = are_spread || !machine.is_local;
     const auto known = static_cast<double>(machine.bytes_per_second);
@@ -157,8 +157,9 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
     return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " values, not ",
                       join.parameter_count));
   }
-  if (auto ok = has_model() ? check_agreement(join, first_) : fits(join.tensors); !ok) return ok;
-  const BatchSplit split = BatchSplit::of(join.start);
+  if (auto ok = has_model() ? core::check_agreement(join, first_) : fits(join.tensors); !ok)
+    return ok;
+  const core::BatchSplit split = core::BatchSplit::of(join.start);
   if (auto ok = split.fits(has_model() ? split_ : split); !ok) return ok;
   if (join.dataset_size == 0 || join.dataset_size > kMaxDatasetSize ||
       (first_.dataset_size != 0 && join.dataset_size != first_.dataset_size)) {
@@ -172,11 +173,11 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   }
   if (auto ok = check_tables(join, options_.optimizer); !ok) return ok;
   const bool is_partitioned = !join.partitions.sizes.empty();
-  if (has_model() && is_partitioned) add_data_facts(first_.profile, join.profile.facts);
+  if (has_model() && is_partitioned) core::add_data_facts(first_.profile, join.profile.facts);
   if (has_model()) return {};
   first_ = join;
   if (options_.history.resume && is_partitioned)
-    add_data_facts(first_.profile, options_.history.resume->facts);
+    core::add_data_facts(first_.profile, options_.history.resume->facts);
   if (start_.empty())
     start_ = options_.history.resume ? options_.history.resume->start : join.start;
   split_ = split;
@@ -411,4 +412,4 @@ std::string Roster::missing() const {
   return join(names);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -14,7 +14,7 @@
 // Processes start in any order, die and come back, and the coordinator has no model of its own. So
 // the roster learns the model from the first worker, and gives each stay of a worker a number, its
 // incarnation. Without that number, a late message of a dead process could count for its successor.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The roster tracks the link, the process id and the silence of every process of the run. It also
 // knows their common model, and how it is cut over the servers.
@@ -58,10 +58,10 @@ class Roster {
   Roster(const CoordinatorOptions& options, const Strategy& strategy);
 
   // ---- machines
-  const Machines& machines() const { return machines_; }
+  const core::Machines& machines() const { return machines_; }
   // The caller must remove the workers that are gone, and then call settle().
-  Machines::Change update(std::vector<Machine> machines);
-  void settle(const Machines::Change& change);
+  core::Machines::Change update(std::vector<core::Machine> machines);
+  void settle(const core::Machines::Change& change);
   // Time that the shards with their optimizer's state may need between here and their servers.
   Duration transfer_time() const;
 
@@ -80,7 +80,7 @@ class Roster {
   // The caller must make sure that the first worker's model has a piece for each server.
   std::uint64_t max_shards(const protocol::Join& join) const;
   bool has_model() const { return !first_.tensors.empty(); }
-  const BatchSplit& split() const { return split_; }
+  const core::BatchSplit& split() const { return split_; }
   Epochs epochs() const { return {first_.dataset_size, last_position_, epoch_offset_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return first_.dataset_size; }
@@ -175,8 +175,8 @@ class Roster {
 
   const CoordinatorOptions& options_;
   const Strategy& strategy_;
-  Machines machines_;
-  Incarnation last_incarnation_ = first_incarnation(options_.history.term);
+  core::Machines machines_;
+  Incarnation last_incarnation_ = core::first_incarnation(options_.history.term);
   std::vector<Worker> workers_;
   std::vector<Server> servers_;
   Evaluator evaluator_;
@@ -191,8 +191,8 @@ class Roster {
   std::uint64_t epoch_offset_ = 0;     // See Epochs::offset.
   protocol::Join first_;               // The first worker's request. Empty until it comes.
   std::string start_;                  // If the history has none, the first worker sets it.
-  BatchSplit split_;
+  core::BatchSplit split_;
   Payload script_state_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

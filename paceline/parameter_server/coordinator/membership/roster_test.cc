@@ -5,7 +5,7 @@
 
 #include "paceline/sync/registry.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace roster_test {
 
 using ::testing::ElementsAre;
@@ -150,4 +150,4 @@ TEST_F(RosterTest, CountsEachSlotOnce) {
 }
 
 }  // namespace roster_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

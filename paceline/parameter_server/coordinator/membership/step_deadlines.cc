@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Other jobs can make a shared machine two or three times slower from one step to the next.
@@ -97,4 +97,4 @@ Duration StepDeadlines::timeout(const Worker& worker, Duration longest) const {
   return std::max(kTimeoutOverPrediction * prediction + kSchedulingJitter, 2 * missed);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

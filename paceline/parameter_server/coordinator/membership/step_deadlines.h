@@ -12,7 +12,7 @@
 // DynamicSSP and ElasticBSP bound the staleness, so one stalled worker soon stops all others. The
 // failure detector is too slow for that case, because it must not expel healthy hosts. A missed
 // deadline costs only one gradient, so a deadline can be much shorter (ADR 30).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Predicts each worker's step, from the release to the push, and finds the steps that are overdue.
 //
@@ -57,4 +57,4 @@ class StepDeadlines {
   std::optional<Time> ticked_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

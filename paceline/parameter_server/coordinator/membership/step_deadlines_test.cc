@@ -2,7 +2,7 @@
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace step_deadlines_test {
 
 using std::chrono::seconds;
@@ -54,4 +54,4 @@ TEST_F(StepDeadlinesTest, DoNotCountTheTimeInWhichTheCoordinatorWasFrozen) {
 }
 
 }  // namespace step_deadlines_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,7 +2,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 std::optional<SlotState> next_state(SlotState state, SlotEvent event) {
   using enum SlotState;
@@ -37,4 +37,4 @@ void WorkerSlots::apply(WorkerId worker, SlotEvent event, Time now) {
   state = *next;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

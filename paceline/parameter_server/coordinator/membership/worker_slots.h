@@ -9,7 +9,7 @@
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 enum class SlotState : std::uint8_t {
   Out,        // The policy does not know the worker.
@@ -47,4 +47,4 @@ class WorkerSlots {
   std::map<WorkerId, Time> away_since_;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace worker_slots_test {
 
 using ::testing::ElementsAre;
@@ -36,4 +36,4 @@ TEST(WorkerSlots, OnlyAReleaseLetsAWorkerComputeAndOnlyThenItPushes) {
 }
 
 }  // namespace worker_slots_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -12,7 +12,7 @@
 #include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 #include "paceline/parameter_server/coordinator/samples/part_count.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 constexpr double kWeightResolution = 0x1p32;
@@ -139,7 +139,7 @@ class EqualParts : public Disjoint {
 // the end of an epoch, so a straggler gets no part that would keep the others waiting there.
 class PartsOnDemand : public EqualParts {
  public:
-  PartsOnDemand(const Roster& roster, const RunStats& stats, Ledger& ledger)
+  PartsOnDemand(const Roster& roster, const core::RunStats& stats, Ledger& ledger)
       : EqualParts(roster, ledger), stats_(stats) {}
 
   std::uint64_t ahead(std::uint64_t reads_ahead) const override {
@@ -163,7 +163,7 @@ class PartsOnDemand : public EqualParts {
  protected:
   std::uint64_t parts() const override { return roster_.split().parts(roster_.ready_count()); }
 
-  const RunStats& stats_;
+  const core::RunStats& stats_;
 
  private:
   std::uint64_t usual_size() const { return step_size() / parts(); }
@@ -176,7 +176,7 @@ class PartsOnDemand : public EqualParts {
     };
     double parts = 0;
     for (const WorkerId other : roster_.ready_workers()) {
-      if (stats_.workers[other.value].state == WorkerStats::State::Late) continue;
+      if (stats_.workers[other.value].state == core::WorkerStats::State::Late) continue;
       if (seconds(other) == 0 || seconds(other) >= seconds(worker)) continue;
       parts += std::max(
           0.0, std::floor(queued(worker) * seconds(worker) / seconds(other) - queued(other)));
@@ -195,7 +195,7 @@ class PartsOnDemand : public EqualParts {
 // diverge at a learning rate that suits one machine (docs/explanation/learning.md).
 class StepsOnDemand final : public PartsOnDemand {
  public:
-  StepsOnDemand(const Roster& roster, const WorkerSlots& slots, const RunStats& stats,
+  StepsOnDemand(const Roster& roster, const WorkerSlots& slots, const core::RunStats& stats,
                 Ledger& ledger)
       : PartsOnDemand(roster, stats, ledger), slots_(slots) {}
 
@@ -235,8 +235,8 @@ class StepsOnDemand final : public PartsOnDemand {
  private:
   static constexpr double kMaxStepsInFlight = 2;
 
-  std::vector<StepCost> costs() const {
-    std::vector<StepCost> costs;
+  std::vector<core::StepCost> costs() const {
+    std::vector<core::StepCost> costs;
     for (const WorkerId id : roster_.ready_workers()) {
       if (slots_[id] != SlotState::Cancelled) costs.push_back(stats_.workers[id.value].cost);
     }
@@ -396,9 +396,9 @@ class GroupMeans final : public SharedSuperstep {
 
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const Strategy& strategy, const Roster& roster,
-                                            const WorkerSlots& slots, const RunStats& stats,
+                                            const WorkerSlots& slots, const core::RunStats& stats,
                                             Ledger& ledger, std::optional<Batch> superstep) {
-  const BatchSplit& split = roster.split();
+  const core::BatchSplit& split = roster.split();
   if (const GradientCode* const code = strategy.code()) {
     if (strategy.group()->coding().has_plain_pushes)
       return std::make_unique<GroupMeans>(strategy, roster.superstep_size(), ledger, superstep);
@@ -417,4 +417,4 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
   return std::make_unique<PartsOnDemand>(roster, stats, ledger);
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -16,7 +16,7 @@
 // That changes what a worker leases, how much its push weighs, and which samples an update settles.
 // The three answers must fit together, or samples count twice. So one Assignment gives all three,
 // and Training calls it in the same way for each kind of push.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The weights of one update's pushes, for its protocol::Update.
 struct Weights {
@@ -81,7 +81,7 @@ class Assignment {
 // All references must outlive the result. superstep: under a code, the samples that are leased.
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             const Strategy& strategy, const Roster& roster,
-                                            const WorkerSlots& slots, const RunStats& stats,
+                                            const WorkerSlots& slots, const core::RunStats& stats,
                                             Ledger& ledger, std::optional<Batch> superstep);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 std::uint64_t count_of(std::span<const Batch> batches) {
   std::uint64_t count = 0;
@@ -52,4 +52,4 @@ std::vector<Batch> LeasedSamples::take(std::uint64_t count) {
   return taken;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 #include "paceline/parameter_server/coordinator/samples/ledger.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // The coordinator's view of one worker's stream: the samples that the worker has and has not
 // pushed, in the order in which it uses them. An index counts the samples of one incarnation, from
@@ -36,4 +36,4 @@ class LeasedSamples {
 
 std::uint64_t count_of(std::span<const Batch> batches);
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace leased_samples_test {
 
 TEST(LeasedSamples, APushTakesTheFirstSamplesAndTheIndicesGoOn) {
@@ -19,4 +19,4 @@ TEST(LeasedSamples, APushTakesTheFirstSamplesAndTheIndicesGoOn) {
 }
 
 }  // namespace leased_samples_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,7 +2,7 @@
 
 #include <utility>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 Leases::Leases(Parts parts, std::map<WorkerId, WorkerLease> workers)
     : strategy_(parts.strategy),
@@ -61,4 +61,4 @@ bool Leases::take_back(WorkerId id) {
   return !batches.empty();
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 #include "paceline/parameter_server/coordinator/run_state.h"
 #include "paceline/parameter_server/coordinator/samples/assignment.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Supplies each worker with the samples of its next step, and with those that it reads ahead.
 //
@@ -43,4 +43,4 @@ class Leases {
   bool is_recoded_ = false;
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -5,7 +5,7 @@
 
 #include "paceline/base/check.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 Ledger::Returned::const_iterator Ledger::returned_for(WorkerId worker, bool others) const {
   return std::ranges::find_if(
@@ -193,4 +193,4 @@ Batch Ledger::plan_with_the_leased(std::uint64_t whole) {
   return {.planned = planned_, .superstep = ++superstep_};
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

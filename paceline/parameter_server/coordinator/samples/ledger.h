@@ -12,7 +12,7 @@
 // worker's samples would never be trained. So workers lease samples from one stream as they go (ADR
 // 8). A lease whose push does not count comes back, and goes out again. Each decision carries the
 // settled ranges, so a new coordinator can rebuild the ledger from the servers.
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // A batch is a range of positions of the run's stream (sample_order.h) that are computed together.
 struct Batch {
@@ -123,4 +123,4 @@ class Ledger {
   std::uint64_t plan_left_ = 0;  // Part of planned_ that is not leased yet.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -7,7 +7,7 @@
 
 #include "paceline/base/random.h"
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace ledger_test {
 
 constexpr WorkerId kOne{1};
@@ -102,4 +102,4 @@ TEST(Ledger, AppliesEverySampleOnce) {
 }
 
 }  // namespace ledger_test
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -2,16 +2,17 @@
 
 #include <algorithm>
 
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 namespace {
 
 // Returns the batches that one machine would need to learn what the workers learn in a second.
 // Workers whose fixed share is unknown get `usual_fixed`.
-double learning_speed(std::span<const StepCost> workers, std::uint64_t count, double usual_fixed) {
+double learning_speed(std::span<const core::StepCost> workers, std::uint64_t count,
+                      double usual_fixed) {
   constexpr double kLossPerBatchInFlight = 0.2;
   const auto parts = static_cast<double>(count);
   double batches = 0;
-  for (const StepCost& cost : workers) {
+  for (const core::StepCost& cost : workers) {
     const double fixed = cost.fixed.value_or(usual_fixed);
     batches += 1 / (parts * cost.exchange + cost.batch * (parts * fixed + 1 - fixed));
   }
@@ -20,10 +21,10 @@ double learning_speed(std::span<const StepCost> workers, std::uint64_t count, do
 }
 
 // Returns null until each worker is timed, and one of them with two sizes.
-std::optional<double> mean_fixed_share(std::span<const StepCost> workers) {
+std::optional<double> mean_fixed_share(std::span<const core::StepCost> workers) {
   double sum = 0;
   double count = 0;
-  for (const StepCost& cost : workers) {
+  for (const core::StepCost& cost : workers) {
     if (cost.batch == 0) return std::nullopt;
     sum += cost.fixed.value_or(0);
     count += cost.fixed ? 1 : 0;
@@ -39,7 +40,8 @@ bool PartCount::is_probe() const { return batches_ == 4 || batches_ % 128 == 32;
 
 void PartCount::leased(WorkerId worker) { max_parts_ = std::max(max_parts_, ++parts_[worker]); }
 
-std::uint64_t PartCount::next(const BatchSplit& split, std::span<const StepCost> workers) {
+std::uint64_t PartCount::next(const core::BatchSplit& split,
+                              std::span<const core::StepCost> workers) {
   // A script may compile each new size, so the number changes only for a clear gain.
   constexpr double kMinGain = 1.03;
   ++batches_;
@@ -63,4 +65,4 @@ std::uint64_t PartCount::next(const BatchSplit& split, std::span<const StepCost>
   return parts == more ? fewer : more;
 }
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

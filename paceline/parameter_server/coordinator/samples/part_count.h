@@ -13,7 +13,7 @@
 // fifth of the learning, and more workers less. But each part has a fixed cost in its pass and in
 // its exchange. So the run takes one part fewer if that saves more time than it costs learning
 // (docs/explanation/learning.md).
-namespace paceline::core::ps {
+namespace paceline::parameter_server {
 
 // Chooses the number of parts of each batch of a script.
 //
@@ -22,7 +22,7 @@ namespace paceline::core::ps {
 class PartCount {
  public:
   // Call it once for each batch of the run. `workers` are the costs of those that train now.
-  std::uint64_t next(const BatchSplit& split, std::span<const StepCost> workers);
+  std::uint64_t next(const core::BatchSplit& split, std::span<const core::StepCost> workers);
   void leased(WorkerId worker);  // The worker has got a part.
 
  private:
@@ -34,4 +34,4 @@ class PartCount {
   std::optional<bool> has_part_for_each_;  // Null until the fixed cost of some worker is known.
 };
 
-}  // namespace paceline::core::ps
+}  // namespace paceline::parameter_server

@@ -6,7 +6,7 @@
 
 #include "paceline/parameter_server/coordinator/step_costs.h"
 
-namespace paceline::core::ps::part_count_test {
+namespace paceline::parameter_server::part_count_test {
 
 // Equal workers need a second for a whole batch of 24 samples, and take its parts in turn.
 struct Cluster {
@@ -15,15 +15,15 @@ struct Cluster {
   double exchange = 0;  // seconds
 
   // Returns the number of batches with each number of parts.
-  std::map<std::uint64_t, int> train(RunStats& stats) const {
+  std::map<std::uint64_t, int> train(core::RunStats& stats) const {
     stats.workers.resize(workers);
     StepCosts costs(stats);
     PartCount count;
     std::map<std::uint64_t, int> batches;
     std::uint32_t turn = 0;
     for (int batch = 0; batch < 100; ++batch) {
-      std::vector<StepCost> known;
-      for (const WorkerStats& worker : stats.workers) known.push_back(worker.cost);
+      std::vector<core::StepCost> known;
+      for (const core::WorkerStats& worker : stats.workers) known.push_back(worker.cost);
       const std::uint64_t parts = count.next({.positions = 24}, known);
       ++batches[parts];
       for (std::uint64_t part = 0; part < parts; ++part, ++turn) {
@@ -51,16 +51,16 @@ TEST(PartCount, EachWorkerGetsAPartOfEachBatchUnlessSmallPartsAreExpensive) {
       {{.workers = 4, .exchange = 0.3}, 3},
       {{.workers = 8, .fixed = 0.9, .exchange = 5}, 7}};
   for (const auto& [cluster, parts] : cases) {
-    RunStats stats;
+    core::RunStats stats;
     EXPECT_GE(cluster.train(stats)[parts], 85) << cluster.workers << " " << cluster.exchange;
-    for (const WorkerStats& worker : stats.workers)
+    for (const core::WorkerStats& worker : stats.workers)
       EXPECT_NEAR(worker.cost.exchange, cluster.exchange, 1e-6);
   }
 }
 
 // The first worker takes three parts of four.
 TEST(PartCount, ALoopThatMayCountItsIterationsNeverGetsAheadOfTheRun) {
-  const std::vector<StepCost> costs{{.batch = 1, .fixed = 0}, {.batch = 3, .fixed = 0}};
+  const std::vector<core::StepCost> costs{{.batch = 1, .fixed = 0}, {.batch = 3, .fixed = 0}};
   for (const bool may_count : {false, true}) {
     PartCount count;
     int turn = 0;
@@ -79,12 +79,12 @@ TEST(PartCount, ALoopThatMayCountItsIterationsNeverGetsAheadOfTheRun) {
 }
 
 TEST(StepCosts, TheTimeOfAWholeBatchCountsTheFixedCostOnce) {
-  RunStats stats;
+  core::RunStats stats;
   Cluster{.workers = 4, .fixed = 0.4}.train(stats);
-  for (const WorkerStats& worker : stats.workers) {
+  for (const core::WorkerStats& worker : stats.workers) {
     EXPECT_NEAR(worker.cost.fixed.value_or(0), 0.4, 1e-6);
     EXPECT_NEAR(worker.cost.batch, 1, 1e-6);
   }
 }
 
-}  // namespace paceline::core::ps::part_count_test
+}  // namespace paceline::parameter_server::part_count_test

@@ -12,7 +12,7 @@
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace {
 
 class CodeWordEncoder final : public GradientEncoder {
@@ -24,9 +24,9 @@ class CodeWordEncoder final : public GradientEncoder {
     return partitions_.with_samples(count, batch);
   }
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
-    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
     if (!computed.error.empty() || cancelled) return computed;
     for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
       const std::size_t size = floats(compute.parameters[s]).size();
@@ -121,4 +121,4 @@ bool sends_group_sums(const coding::GradientCode& code) {
   return true;
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

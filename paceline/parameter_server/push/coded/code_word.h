@@ -5,7 +5,7 @@
 #include "paceline/coding/code.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // A push is a word of a linear gradient code: a weighted sum of the gradients of a worker's
 // partitions. The servers decode the sum over all partitions from the words that they have.
@@ -19,4 +19,4 @@ std::unique_ptr<PushMerger> make_code_word_merger(const protocol::Configure& con
 // on who was late.
 bool sends_group_sums(const coding::GradientCode& code);
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

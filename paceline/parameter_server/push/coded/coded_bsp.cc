@@ -4,7 +4,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 sync::Decision CodedBSP::joined(WorkerId worker, Time) {
   waits_[worker] = false;
@@ -45,4 +45,4 @@ sync::Decision CodedBSP::left(WorkerId worker, Time) {
                         waits_.size())};
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

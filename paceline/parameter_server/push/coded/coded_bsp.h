@@ -10,7 +10,7 @@
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/sync/policy_base.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // BSP under a gradient code (Tandon et al. 2017): the superstep closes as soon as the sum over all
 // partitions can be decoded from the pushes present; whoever has not pushed by then is cancelled
@@ -46,4 +46,4 @@ class CodedBSP final : public sync::PolicyBase {
   std::vector<std::uint32_t> present_;  // The keys of pushes_, as numbered in the code.
 };
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -5,7 +5,7 @@
 #include "paceline/parameter_server/push/coded/library.h"
 #include "tests/fixtures/sync/testing.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace coded_bsp_test {
 
 using namespace sync::testing;
@@ -37,4 +37,4 @@ TEST(CodedBSP, WhoeverComesBackPushesForNothing) {
 }
 
 }  // namespace coded_bsp_test
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -3,10 +3,10 @@
 #include "paceline/parameter_server/push/coded/library.h"
 #include "tests/fixtures/parameter_server/small_run.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace coded_push_test {
 
-using namespace testing;
+using namespace core::testing;
 using ::testing::ElementsAre;
 using ::testing::FloatNear;
 using ::testing::HasSubstr;
@@ -85,7 +85,7 @@ TEST(DecomposedPush, IsCheckedWhenItArrives) {
 
 // Every worker depends on each partition: so a failure ends the worker, and says where.
 TEST(CodedPush, AGradientThatCannotBeEncodedEndsTheWorker) {
-  const SampleOrder order(3, 1000);
+  const core::SampleOrder order(3, 1000);
   PullSource source(model());
   const auto why = [&] {
     SmallRun run(source, {.workers = 4, .code = "frc:s=1", .codes = &library()});
@@ -101,4 +101,4 @@ TEST(CodedPush, AGradientThatCannotBeEncodedEndsTheWorker) {
 }
 
 }  // namespace coded_push_test
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

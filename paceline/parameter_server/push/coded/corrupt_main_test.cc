@@ -1,7 +1,7 @@
 #include "paceline/parameter_server/push/coded/library.h"
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coded::corrupt_main_test {
+namespace paceline::parameter_server::coded::corrupt_main_test {
 
 using namespace coordinator_test;
 using CorruptMainTest = CoordinatorTest;
@@ -24,9 +24,9 @@ TEST_F(CorruptMainTest, EndsARunWhoseCodeNeedsIt) {
     say(worker_node({0}), protocol::Ready{incarnation});
   }
   now_ += milliseconds(500);
-  EXPECT_FALSE(stop_of(step(TimerFired{TimerId::Tick})));
+  EXPECT_FALSE(stop_of(step(core::TimerFired{core::TimerId::Tick})));
   EXPECT_THAT(stats().failure, HasSubstr("the gradient code needs worker 0"));
-  EXPECT_THAT(all_of<Save>(give_the_model(0)), SizeIs(1));
+  EXPECT_THAT(all_of<core::Save>(give_the_model(0)), SizeIs(1));
 }
 
-}  // namespace paceline::core::ps::coded::corrupt_main_test
+}  // namespace paceline::parameter_server::coded::corrupt_main_test

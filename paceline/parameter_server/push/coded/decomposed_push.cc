@@ -9,7 +9,7 @@
 #include "paceline/parameter_server/push/coded/shard_sum.h"
 #include "paceline/parameter_server/push/integrity.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace {
 
 class DecompositionEncoder final : public GradientEncoder {
@@ -22,9 +22,9 @@ class DecompositionEncoder final : public GradientEncoder {
     return partitions_.with_samples(count, batch);
   }
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
-    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
     for (std::size_t s = 0; s < shards_.size() && computed.error.empty() && !cancelled; ++s) {
       if (const auto payload = encode(s, compute)) {
         computed.parts.push_back({*payload});
@@ -38,7 +38,7 @@ class DecompositionEncoder final : public GradientEncoder {
   }
 
  private:
-  Result<Payload> encode(std::size_t shard, const Compute& compute) {
+  Result<Payload> encode(std::size_t shard, const core::Compute& compute) {
     const MutablePayload sum = pool_.take(size_of(compute.parameters[shard]));
     coding::encode<float>(partitions_.weights(), 1, partitions_.of_shard(shard), floats(sum));
     if (const Status sound = check_encoded(floats(sum)); !sound) return fail(sound.error());
@@ -73,7 +73,7 @@ class DecompositionMerger final : public PushMerger {
     return coding::check_decomposed(floats(payload), tensors_);
   }
 
-  Status follow(const ServerView& view, Outbox& out) override {
+  Status follow(const ServerView& view, core::Outbox& out) override {
     if (stage_ == Stage::Collecting) {
       Words words = held_words(view, coding_);
       if (code_->can_decode(senders_of(words))) decode(std::move(words), out);
@@ -105,7 +105,7 @@ class DecompositionMerger final : public PushMerger {
  private:
   enum class Stage : std::uint8_t { Collecting, Decoding, Complete };
 
-  void decode(Words words, Outbox& out) {
+  void decode(Words words, core::Outbox& out) {
     stage_ = Stage::Decoding;
     const auto decoder = [code = code_, tensors = tensors_](auto senders, auto payloads, auto sum) {
       return coding::decode_decomposed(*code, senders, payloads, tensors, sum);
@@ -136,4 +136,4 @@ std::unique_ptr<PushMerger> make_decomposition_merger(const protocol::Configure&
   return std::make_unique<DecompositionMerger>(configure, std::move(code), std::move(tracker));
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

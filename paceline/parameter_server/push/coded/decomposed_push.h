@@ -7,7 +7,7 @@
 #include "paceline/coding/ranks.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // This push has an interpolative decomposition of each suitable matrix of its group's sum
 // (coding/decomposed_word.h). The worker checks it, so a server never asks for more.
@@ -23,4 +23,4 @@ std::unique_ptr<PushMerger> make_decomposition_merger(const protocol::Configure&
                                                       std::unique_ptr<coding::GradientCode> code,
                                                       coding::RankTracker tracker);
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

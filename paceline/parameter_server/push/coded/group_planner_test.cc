@@ -9,7 +9,7 @@
 #include "paceline/base/random.h"
 #include "paceline/parameter_server/push/coded/library.h"
 
-namespace paceline::core::ps::group_planner_test {
+namespace paceline::parameter_server::group_planner_test {
 
 using Groups = std::vector<PartitionGroup>;
 
@@ -141,4 +141,4 @@ TEST(GroupPlanner, PairsFastAndSlowHostsOfALargeCluster) {
   EXPECT_DOUBLE_EQ(quality->pace, 0.01);
 }
 
-}  // namespace paceline::core::ps::group_planner_test
+}  // namespace paceline::parameter_server::group_planner_test

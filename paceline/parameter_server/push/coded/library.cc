@@ -13,7 +13,7 @@
 #include "paceline/parameter_server/push/coded/sketched_push.h"
 #include "paceline/parameter_server/shards.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace {
 
 Result<coding::RunCode> run_code_of(const protocol::Coding& coding) {
@@ -160,4 +160,4 @@ const CodeLibrary& library() {
   return library;
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -2,9 +2,9 @@
 
 #include "paceline/parameter_server/push/codes.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // Returns all gradient codes that a run can train with. The library is never destroyed.
 const CodeLibrary& library();
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

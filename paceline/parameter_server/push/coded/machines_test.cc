@@ -4,9 +4,9 @@
 #include "tests/fixtures/parameter_server/small_run.h"
 #include "tests/fixtures/protocol/message_generator.h"
 
-namespace paceline::core::ps::coded::machines_test {
+namespace paceline::parameter_server::coded::machines_test {
 
-using namespace testing;
+using namespace core::testing;
 
 // Runs the real roles with one worker on each machine. The coordinator's machine has rank 3. A step
 // takes 250 ms, and messages take no time.
@@ -34,7 +34,7 @@ class OpenRun {
     std::erase_if(nodes_, [&](const auto& each) {
       return each.first.role == Role::Worker && std::ranges::count(ranks, each.first.index) == 0;
     });
-    post(kCoordinator, MachinesChanged{options_.machines});
+    post(kCoordinator, core::MachinesChanged{options_.machines});
     for (const std::uint32_t rank : ranks) {
       if (nodes_.contains(worker_node({rank}))) continue;
       WorkerOptions options{.id = {rank},
@@ -45,25 +45,26 @@ class OpenRun {
       start(worker_node({rank}), std::make_shared<Worker>(std::move(options), pool_));
     }
   }
-  void post(NodeId node, Input input) { queue_.emplace_back(node, std::move(input)); }
+  void post(NodeId node, core::Input input) { queue_.emplace_back(node, std::move(input)); }
 
   // Returns how many updates the run makes.
   Version train_for(Duration time) {
     const Version before = stats().version;
     for (const Time end = now_ + time; now_ < end; now_ += milliseconds(250)) {
       for (const auto& [timer, at] : std::map(timers_)) {
-        if (at <= now_ && timers_.erase(timer) > 0) post(timer.first, TimerFired{timer.second});
+        if (at <= now_ && timers_.erase(timer) > 0)
+          post(timer.first, core::TimerFired{timer.second});
       }
       for (; !queue_.empty(); queue_.pop_front())
         deliver(queue_.front().first, queue_.front().second);
     }
     return stats().version - before;
   }
-  const RunStats& stats() const { return coordinator_->stats(); }
+  const core::RunStats& stats() const { return coordinator_->stats(); }
   std::vector<std::uint32_t> employed() const {
     std::vector<std::uint32_t> ranks;
     for (std::uint32_t w = 0; w < stats().workers.size(); ++w) {
-      using enum WorkerStats::State;
+      using enum core::WorkerStats::State;
       if (stats().workers[w].state != Out && stats().workers[w].state != Idle) ranks.push_back(w);
     }
     return ranks;
@@ -74,8 +75,8 @@ class OpenRun {
   std::vector<std::string> stops;
 
  private:
-  static std::vector<Machine> machines_of(const std::vector<std::uint32_t>& ranks) {
-    std::vector<Machine> all;
+  static std::vector<core::Machine> machines_of(const std::vector<std::uint32_t>& ranks) {
+    std::vector<core::Machine> all;
     for (const std::uint32_t rank : ranks) {
       all.push_back({.first_worker = rank, .workers = 1, .is_local = rank == 3, .id = rank});
     }
@@ -83,8 +84,8 @@ class OpenRun {
   }
   template <typename Kind>
   void start(NodeId node, std::shared_ptr<Kind> role) {
-    nodes_[node] = [role](Time now, const Input& input) { return role->step(now, input); };
-    post(node, Started{});
+    nodes_[node] = [role](Time now, const core::Input& input) { return role->step(now, input); };
+    post(node, core::Started{});
   }
   // Like one on another host, a new coordinator has neither statistics nor a checkpoint.
   void start_coordinator() {
@@ -93,33 +94,33 @@ class OpenRun {
     start(kCoordinator, coordinator_);
   }
   void link(NodeId one, NodeId other) {
-    post(other, PeerUp{one});
-    post(one, PeerUp{other});
+    post(other, core::PeerUp{one});
+    post(one, core::PeerUp{other});
   }
 
-  void deliver(NodeId node, const Input& input) {
+  void deliver(NodeId node, const core::Input& input) {
     if (!nodes_.contains(node)) return;
-    for (const Output& output : nodes_[node](now_, input)) {
-      if (const auto* send = std::get_if<Send>(&output)) {
+    for (const core::Output& output : nodes_[node](now_, input)) {
+      if (const auto* send = std::get_if<core::Send>(&output)) {
         // A worker that the run refuses stays, so that it can go on sending nonsense.
         const auto* expelled = std::get_if<protocol::Expelled>(&send->message);
         if (expelled != nullptr && expelled->incarnation == 0) continue;
-        post(send->to, Received{node, send->message, send->payload});
-      } else if (const auto* connect = std::get_if<Connect>(&output)) {
+        post(send->to, core::Received{node, send->message, send->payload});
+      } else if (const auto* connect = std::get_if<core::Connect>(&output)) {
         link(node, connect->node);
-      } else if (const auto* timer = std::get_if<SetTimer>(&output)) {
+      } else if (const auto* timer = std::get_if<core::SetTimer>(&output)) {
         timers_[{node, timer->id}] = timer->at;
-      } else if (const auto* compute = std::get_if<Compute>(&output)) {
+      } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
         post(node, carry_out(*compute, trainer_, std::atomic<bool>(false)));
-      } else if (const auto* decode = std::get_if<Decode>(&output)) {
+      } else if (const auto* decode = std::get_if<core::Decode>(&output)) {
         decode->run();
-        post(node, TimerFired{TimerId::Wake});
-      } else if (const auto* more = std::get_if<ComputeMore>(&output)) {
+        post(node, core::TimerFired{core::TimerId::Wake});
+      } else if (const auto* more = std::get_if<core::ComputeMore>(&output)) {
         post(node, carry_out(*more));
-      } else if (const auto* initial = std::get_if<MakeInitial>(&output)) {
+      } else if (const auto* initial = std::get_if<core::MakeInitial>(&output)) {
         for (const auto& shard : initial->parameters) source_.initial_parameters(floats(shard));
-      } else if (const auto* stop = std::get_if<Stop>(&output)) {
-        if (stop->successor == Successor::Coordinator) return replace_coordinator();
+      } else if (const auto* stop = std::get_if<core::Stop>(&output)) {
+        if (stop->successor == core::Successor::Coordinator) return replace_coordinator();
         stops.push_back(stop->why);
       }
     }
@@ -128,7 +129,7 @@ class OpenRun {
     start_coordinator();
     for (const auto& [node, role] : nodes_) {
       if (node == kCoordinator) continue;
-      post(node, PeerDown{kCoordinator});
+      post(node, core::PeerDown{kCoordinator});
       link(node, kCoordinator);
     }
   }
@@ -140,9 +141,9 @@ class OpenRun {
   CoordinatorOptions options_;
   std::shared_ptr<Coordinator> coordinator_;
   std::shared_ptr<Server> server_;
-  std::map<NodeId, std::function<Outputs(Time, const Input&)>> nodes_;
-  std::map<std::pair<NodeId, TimerId>, Time> timers_;
-  std::deque<std::pair<NodeId, Input>> queue_;
+  std::map<NodeId, std::function<core::Outputs(Time, const core::Input&)>> nodes_;
+  std::map<std::pair<NodeId, core::TimerId>, Time> timers_;
+  std::deque<std::pair<NodeId, core::Input>> queue_;
   std::uint64_t processes_ = 0;
   Time now_{};
 };
@@ -196,4 +197,4 @@ TEST(OpenRun, NoMessageOfAWorkerEndsTheRun) {
   }
 }
 
-}  // namespace paceline::core::ps::coded::machines_test
+}  // namespace paceline::parameter_server::coded::machines_test

@@ -1,7 +1,7 @@
 #include "paceline/parameter_server/push/coded/library.h"
 #include "tests/fixtures/parameter_server/coordinator/testing.h"
 
-namespace paceline::core::ps::coordinator_test {
+namespace paceline::parameter_server::coordinator_test {
 
 // The configuration of a script's run says nothing of partitions.
 class PartitionedScript : public CoordinatorTest {
@@ -12,8 +12,8 @@ class PartitionedScript : public CoordinatorTest {
     options_.stream_unit = StreamUnit::Batches;
     options_.codes = &coded::library();
   }
-  Outputs join_with(std::uint32_t worker, protocol::DataPartitions partitions,
-                    std::uint64_t attempt = 1) {
+  core::Outputs join_with(std::uint32_t worker, protocol::DataPartitions partitions,
+                          std::uint64_t attempt = 1) {
     protocol::Join join = joining(100 + worker, attempt);
     join.start = R"({"batch_positions": 4})";
     join.partitions = std::move(partitions);
@@ -68,4 +68,4 @@ TEST_F(PartitionedScript, AnotherMethodRefusesIt) {
   EXPECT_THAT(refusal_of({{30, 67}, {0, 1}}), HasSubstr("--sync bsp"));
 }
 
-}  // namespace paceline::core::ps::coordinator_test
+}  // namespace paceline::parameter_server::coordinator_test

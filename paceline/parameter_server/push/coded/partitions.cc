@@ -8,7 +8,7 @@
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode& code)
     : pool_(*options.pool),
@@ -31,7 +31,7 @@ std::uint64_t Partitions::samples_of(std::size_t held, protocol::Range step,
                                                : 0;
 }
 
-BatchRequest Partitions::request_for(std::size_t held, const Compute& compute,
+BatchRequest Partitions::request_for(std::size_t held, const core::Compute& compute,
                                      const std::atomic<bool>& cancelled) const {
   const std::uint32_t partition = partitions_[held];
   if (data_)
@@ -64,13 +64,13 @@ void Partitions::fold_into(std::size_t held) {
   weights_[held] = 1;
 }
 
-GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
-                                     const std::atomic<bool>& cancelled) {
+core::GradientComputed Partitions::compute(Trainer& trainer, const core::Compute& compute,
+                                           const std::atomic<bool>& cancelled) {
   std::uint64_t floats_of_all = 0;
   for (const protocol::Shard& shard : shards_) floats_of_all += shard.count;
   gradients_.assign(partitions_.size(), nullptr);
   weights_ = encoding_;
-  GradientComputed computed{.step = compute.step, .samples = compute.count};
+  core::GradientComputed computed{.step = compute.step, .samples = compute.count};
   double loss = 0;
   std::uint64_t samples = 0;
   constexpr std::size_t kMaxUnfolded = 4;
@@ -131,4 +131,4 @@ Status check_encoded(std::span<const float> payload) {
       "if training has diverged, lower optimizer.lr");
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -10,7 +10,7 @@
 #include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // Computes the gradients that a worker encodes: one for each of its partitions of a superstep. A
 // partition has `batch` samples. At the end of a run the last partitions have fewer, or none.
@@ -26,8 +26,8 @@ class Partitions {
 
   // Computes the gradients, and returns all of the result but its parts. Other workers encode the
   // same partitions, so a gradient that fails is an error for the whole run.
-  GradientComputed compute(Trainer& trainer, const Compute& compute,
-                           const std::atomic<bool>& cancelled);
+  core::GradientComputed compute(Trainer& trainer, const core::Compute& compute,
+                                 const std::atomic<bool>& cancelled);
   // Returns one shard of each gradient. The span is empty for a partition without samples.
   std::vector<std::span<const float>> of_shard(std::size_t shard) const;
   // Returns the code's weights, each times its partition's share of a full partition.
@@ -38,7 +38,7 @@ class Partitions {
 
  private:
   std::uint64_t samples_of(std::size_t held, protocol::Range step, std::uint64_t batch) const;
-  BatchRequest request_for(std::size_t held, const Compute& compute,
+  BatchRequest request_for(std::size_t held, const core::Compute& compute,
                            const std::atomic<bool>& cancelled) const;
   void fold_into(std::size_t held);
 
@@ -49,7 +49,7 @@ class Partitions {
   std::vector<double> encoding_;
   std::vector<double> weights_;
   std::uint64_t seed_;
-  std::optional<PartitionedOrder>
+  std::optional<core::PartitionedOrder>
       data_;  // Null unless the code's partitions are those of the data.
   std::vector<MutablePayload> gradients_;  // Null for a partition without samples.
 };
@@ -57,4 +57,4 @@ class Partitions {
 // Finite gradients may still overflow when they are weighted and added up.
 Status check_encoded(std::span<const float> payload);
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -8,7 +8,7 @@
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // Two incarnations of a worker push the same word, so the first one is enough. The server may also
 // hold a push of an older version, until a new coordinator hears of it.
@@ -28,9 +28,9 @@ std::vector<std::uint32_t> senders_of(const Words& words) {
   return senders;
 }
 
-void ShardSum::decode(Decoder decoder, Words words, Outbox& out) {
+void ShardSum::decode(Decoder decoder, Words words, core::Outbox& out) {
   state_->is_busy = true;
-  out.emit(Decode{[state = state_, run = std::move(decoder), all = std::move(words)] {
+  out.emit(core::Decode{[state = state_, run = std::move(decoder), all = std::move(words)] {
     try {
       std::vector<std::span<const float>> payloads;
       for (const auto& [slot, payload] : all) payloads.push_back(floats(payload));
@@ -53,4 +53,4 @@ void ShardSum::take_mean(const protocol::Update& update, const PushMerger::Take&
   }
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -11,7 +11,7 @@
 #include "paceline/coding/code.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 using Words = std::map<std::uint32_t, Payload>;  // by the worker's number in the code
 
@@ -31,7 +31,7 @@ class ShardSum {
 
   bool is_busy() const { return state_->is_busy; }
   // The other methods require !is_busy(). The decoder may outlive this object.
-  void decode(Decoder decoder, Words words, Outbox& out);
+  void decode(Decoder decoder, Words words, core::Outbox& out);
   const Outcome& outcome() const { return state_->outcome; }
   // Hands out the update's mean, as PushMerger::merge() does.
   void take_mean(const protocol::Update& update, const PushMerger::Take& take) const;
@@ -47,4 +47,4 @@ class ShardSum {
   std::shared_ptr<State> state_ = std::make_shared<State>();
 };
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -11,7 +11,7 @@
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace {
 
 constexpr Duration kMaxAskAgain = std::chrono::seconds(8);
@@ -48,9 +48,9 @@ class SketchEncoder final : public GradientEncoder {
     return partitions_.with_samples(count, batch);
   }
 
-  GradientComputed make(Trainer& trainer, const Compute& compute,
-                        const std::atomic<bool>& cancelled) override {
-    GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
     if (!computed.error.empty() || cancelled) return computed;
     for (std::uint32_t s = 0; s < shards_.size(); ++s) {
       const protocol::Parameters& head = compute.heads[s];
@@ -138,9 +138,9 @@ class SketchMerger final : public PushMerger {
     return {};
   }
 
-  Status follow(const ServerView& view, Outbox& out) override {
+  Status follow(const ServerView& view, core::Outbox& out) override {
     // If this process was frozen, it has not read the answers yet.
-    if (view.now - std::exchange(looked_, view.now) > kFrozen) heard_ = view.now;
+    if (view.now - std::exchange(looked_, view.now) > core::kFrozen) heard_ = view.now;
     Words pushes = held_words(view, coding_);
     is_decodable_ = code_->can_decode(senders_of(pushes));
     if (stage_ == Stage::Collecting && is_decodable_) decode(shard_.word, std::move(pushes), out);
@@ -170,7 +170,7 @@ class SketchMerger final : public PushMerger {
   }
   std::uint32_t slot_of(const PushId& push) const { return *slot_in(coding_, push.worker); }
 
-  void decode(const std::shared_ptr<coding::LayeredWord>& word, Words words, Outbox& out) {
+  void decode(const std::shared_ptr<coding::LayeredWord>& word, Words words, core::Outbox& out) {
     stage_ = Stage::Decoding;
     const auto decoder = [word, code = code_](auto senders, auto payloads, auto sum) {
       return word->decode(*code, senders, payloads, sum);
@@ -188,7 +188,7 @@ class SketchMerger final : public PushMerger {
   }
 
   // Every worker that got this version can send more of its gradients.
-  Status ask(const ServerView& view, Outbox& out) {
+  Status ask(const ServerView& view, core::Outbox& out) {
     if (view.now - asked_ >= wait_) {
       asked_ = view.now;
       wait_ = std::min(2 * wait_, kMaxAskAgain);
@@ -240,4 +240,4 @@ std::unique_ptr<PushMerger> make_sketch_merger(const protocol::Configure& config
   return std::make_unique<SketchMerger>(configure, std::move(code), std::move(tracker));
 }
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -7,7 +7,7 @@
 #include "paceline/coding/ranks.h"
 #include "paceline/parameter_server/push/push.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 
 // Unlike a code word (code_word.h), this push encodes sketches of the layers' gradients: the
 // servers rebuild a layer of low rank from few floats. If a layer's rank was too high, a server
@@ -22,4 +22,4 @@ std::unique_ptr<PushMerger> make_sketch_merger(const protocol::Configure& config
                                                std::unique_ptr<coding::GradientCode> code,
                                                coding::RankTracker tracker);
 
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -7,10 +7,10 @@
 #include "paceline/parameter_server/server/server.h"
 #include "tests/fixtures/core/testing.h"
 
-namespace paceline::core::ps::coded {
+namespace paceline::parameter_server::coded {
 namespace sketched_push_test {
 
-using namespace testing;
+using namespace core::testing;
 using core::Outputs;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
@@ -18,18 +18,18 @@ using ::testing::IsEmpty;
 using ::testing::SizeIs;
 
 // A layer of 20 x 16 and a vector of 3. Of each sample a random gradient, which has full rank.
-class RandomSource final : public GradientSource {
+class RandomSource final : public core::GradientSource {
  public:
   std::uint64_t parameter_count() const override { return 323; }
   std::vector<Tensor> tensors() const override { return {{.shape = {20, 16}}, {.shape = {3}}}; }
   void initial_parameters(std::span<float>) override {}
-  Result<GradientResult> gradient(const GradientTask& task) override {
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
     Rng rng(task.samples.front());
     for (float& value : task.gradient[0]) {
       value = static_cast<float>(rng.unit() - 0.5);
       sum[static_cast<std::size_t>(&value - task.gradient[0].data())] += value;
     }
-    return GradientResult{.loss = 1};
+    return core::GradientResult{.loss = 1};
   }
   std::vector<float> sum = std::vector<float>(323);
 };
@@ -38,8 +38,8 @@ class SketchedPushTest : public ::testing::Test {
  protected:
   SketchedPushTest()
       : server_({.coordinator = "c", .address = "s", .process_id = 5, .codes = &library()}, pool_) {
-    step(Started{});
-    step(PeerUp{kCoordinator});
+    step(core::Started{});
+    step(core::PeerUp{kCoordinator});
     step(from(kCoordinator,
               protocol::Configure{
                   .count = 323,
@@ -59,25 +59,25 @@ class SketchedPushTest : public ::testing::Test {
       computed_.push_back(compute(w, sent<protocol::Parameters>(begun).at(w)));
     }
   }
-  GradientComputed compute(std::uint32_t worker, const protocol::Parameters& head) {
-    const Compute compute{.count = 2,
-                          .parameters = {payload_of(std::vector<float>(323))},
-                          .heads = {head},
-                          .encoder = encoders_[worker]};
+  core::GradientComputed compute(std::uint32_t worker, const protocol::Parameters& head) {
+    const core::Compute compute{.count = 2,
+                                .parameters = {payload_of(std::vector<float>(323))},
+                                .heads = {head},
+                                .encoder = encoders_[worker]};
     return carry_out(compute, trainer_, std::atomic<bool>(false));
   }
-  Outputs step(const Input& input) {
-    Outputs outputs = server_.step(now_, input);
-    for (const Decode& decode : all_of<Decode>(outputs)) {
+  core::Outputs step(const core::Input& input) {
+    core::Outputs outputs = server_.step(now_, input);
+    for (const core::Decode& decode : all_of<core::Decode>(outputs)) {
       EXPECT_THAT(sent<protocol::Held>(outputs), IsEmpty());
       decode.run();
-      outputs = step(TimerFired{TimerId::Wake});
+      outputs = step(core::TimerFired{core::TimerId::Wake});
     }
     return outputs;
   }
   static PushId id(std::uint32_t worker) { return {{worker}, worker + 1, 0}; }
-  Outputs give(std::uint32_t worker, std::optional<PushId> as = {}) {
-    const PushPart& part = computed_[worker].parts.at(0);
+  core::Outputs give(std::uint32_t worker, std::optional<PushId> as = {}) {
+    const core::PushPart& part = computed_[worker].parts.at(0);
     return step(from(worker_node({worker}),
                      protocol::Push{.push = as.value_or(id(worker)),
                                     .samples = 2,
@@ -85,12 +85,12 @@ class SketchedPushTest : public ::testing::Test {
                                     .norm = computed_[worker].norm},
                      part.payload));
   }
-  Outputs extend(const protocol::Extend& asked) {
-    const auto more = carry_out(ComputeMore{0, asked, encoders_[asked.push.worker.value]});
+  core::Outputs extend(const protocol::Extend& asked) {
+    const auto more = carry_out(core::ComputeMore{0, asked, encoders_[asked.push.worker.value]});
     EXPECT_EQ(more.error, "");
     return step(from(worker_node(asked.push.worker), more.answer, more.payload));
   }
-  Outputs decide(protocol::Decide decide) {
+  core::Outputs decide(protocol::Decide decide) {
     decide.number = server_.decided() + 1;
     return step(from(kCoordinator, std::move(decide)));
   }
@@ -107,23 +107,23 @@ class SketchedPushTest : public ::testing::Test {
   RandomSource source_;
   ModelTrainer trainer_{source_, 10};
   std::vector<std::shared_ptr<GradientEncoder>> encoders_;
-  std::vector<GradientComputed> computed_;
+  std::vector<core::GradientComputed> computed_;
 };
 
 TEST_F(SketchedPushTest, ACorruptAnswerDoesNotCount) {
   const auto asked = open();
   extend(asked[0]);
-  const auto more = carry_out(ComputeMore{0, asked[1], encoders_[1]});
+  const auto more = carry_out(core::ComputeMore{0, asked[1], encoders_[1]});
   const std::vector<float> garbage(floats(more.payload).size(), 1e30F);
-  const Outputs outputs = step(from(worker_node({1}), more.answer, payload_of(garbage)));
+  const core::Outputs outputs = step(from(worker_node({1}), more.answer, payload_of(garbage)));
   EXPECT_THAT(sent<protocol::PushCorrupt>(outputs), SizeIs(1));
   EXPECT_THAT(sent<protocol::Held>(extend(asked[1])), SizeIs(1));
 }
 
 TEST_F(SketchedPushTest, TheCoordinatorHearsOfTheLastPushOnceTheSumIsThere) {
   EXPECT_THAT(sent<protocol::Held>(give(0)), SizeIs(1));
-  Outputs outputs = give(1);
-  EXPECT_THAT(sent<protocol::Held>(step(PeerUp{kCoordinator})), SizeIs(1)) << "the first one";
+  core::Outputs outputs = give(1);
+  EXPECT_THAT(sent<protocol::Held>(step(core::PeerUp{kCoordinator})), SizeIs(1)) << "the first one";
   const auto asked = sent<protocol::Extend>(outputs);
   ASSERT_THAT(asked, SizeIs(2));
   EXPECT_THAT(extend(asked[0]), IsEmpty());
@@ -143,7 +143,7 @@ TEST_F(SketchedPushTest, WhoeverComesBackBetweenTwoRoundsAnswersToo) {
   auto asked = open();
   extend(asked.at(0));
   const PushId again{{1}, 5, 0};
-  const Outputs back = decide({.drop = {id(1)}, .recipients = {{worker_node({1}), 5, 0}}});
+  const core::Outputs back = decide({.drop = {id(1)}, .recipients = {{worker_node({1}), 5, 0}}});
   computed_[1] = compute(1, sent<protocol::Parameters>(back).at(0));
   asked = sent<protocol::Extend>(back);
   ASSERT_THAT(asked, SizeIs(1));
@@ -156,13 +156,13 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
   const auto asked = open();
   extend(asked.at(0));
   now_ += seconds(2);
-  const Outputs tick = step(TimerFired{TimerId::Tick});
+  const core::Outputs tick = step(core::TimerFired{core::TimerId::Tick});
   EXPECT_THAT(receivers<protocol::Extend>(tick), ElementsAre(worker_node({1})));
   EXPECT_THAT(sent<protocol::Held>(tick), SizeIs(1)) << "the first push again, not the second";
   // Incarnations that are not asked for, and the wrong size, change nothing.
   step(from(worker_node({1}), protocol::Extension{{{1}, 9, 0}}, payload_of({1})));
   step(from(worker_node({0}), protocol::Extension{asked[1].push}, payload_of({1})));
-  const auto logs = all_of<Log>(
+  const auto logs = all_of<core::Log>(
       step(from(worker_node({1}), protocol::Extension{asked[1].push}, payload_of({1}))));
   ASSERT_THAT(logs, SizeIs(1));
   EXPECT_THAT(logs[0].text, HasSubstr("has 4 bytes"));
@@ -170,7 +170,7 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
   const auto stops_within = [&](Duration time) {
     for (const Time end = now_ + time; now_ < end; now_ += milliseconds(500)) {
       step(from(kCoordinator, protocol::Ping{1}));
-      const auto stop = stop_of(step(TimerFired{TimerId::Tick}));
+      const auto stop = stop_of(step(core::TimerFired{core::TimerId::Tick}));
       if (stop) return stop->exit_code == ExitCode::Failed;
     }
     return false;
@@ -186,7 +186,7 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
 TEST_F(SketchedPushTest, WhatWasComputedAtAnotherVersionIsNoAnswer) {
   protocol::Extend asked = open().at(1);
   asked.version = 9;
-  const auto more = carry_out(ComputeMore{0, asked, encoders_[1]});
+  const auto more = carry_out(core::ComputeMore{0, asked, encoders_[1]});
   EXPECT_EQ(more.payload, nullptr);
   EXPECT_EQ(more.error, "");
 }
@@ -200,4 +200,4 @@ TEST_F(SketchedPushTest, RefusesSketchesOfAnotherVersion) {
 }
 
 }  // namespace sketched_push_test
-}  // namespace paceline::core::ps::coded
+}  // namespace paceline::parameter_server::coded

@@ -10,7 +10,7 @@
 #include "paceline/monitoring/report/prometheus.h"
 #include "paceline/monitoring/report/status_text.h"
 
-namespace paceline::report::fuzzing {
+namespace paceline::monitoring::fuzzing {
 
 // A leader sends a history and then frames. Each line of the text is one of them.
 inline void fuzz_history(std::string_view text) {
@@ -33,4 +33,4 @@ inline void fuzz_history(std::string_view text) {
   prometheus_text(history.status(), 1);
 }
 
-}  // namespace paceline::report::fuzzing
+}  // namespace paceline::monitoring::fuzzing

@@ -6,7 +6,7 @@
 #include "paceline/base/check.h"
 #include "paceline/trainers/images/image.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Decodes the bytes, and resizes the image. The low limit on pixels keeps each input fast.
 inline void fuzz_image(std::string_view bytes) {
@@ -24,4 +24,4 @@ inline void fuzz_image(std::string_view bytes) {
   }
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

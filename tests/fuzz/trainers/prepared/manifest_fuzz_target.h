@@ -7,7 +7,7 @@
 #include "paceline/trainers/prepared/manifest.h"
 #include "paceline/trainers/prepared/part_files.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 // Whatever manifest the parser accepts must be safe to use.
 inline void fuzz_manifest(std::string_view bytes) {
@@ -25,4 +25,4 @@ inline void fuzz_manifest(std::string_view bytes) {
                : expand(schema.features, codes.data(), inputs.data());
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers

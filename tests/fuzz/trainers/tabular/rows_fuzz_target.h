@@ -16,7 +16,7 @@
 #include "paceline/trainers/tabular/npy.h"
 #include "paceline/trainers/tabular/profile.h"
 
-namespace paceline::train {
+namespace paceline::trainers {
 
 using OpenRows = std::function<Result<std::unique_ptr<RowReader>>()>;
 
@@ -84,4 +84,4 @@ inline void fuzz_rows(std::string_view bytes) {
   fuzz_table([&] { return NpyArray::parse(file, "name").and_then(read_npy); });
 }
 
-}  // namespace paceline::train
+}  // namespace paceline::trainers
