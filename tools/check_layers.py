@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Keeps the layers: who may include whom (the table of ARCHITECTURE.md, as a dict).
+"""Checks the source layout of ARCHITECTURE.md: who may include whom, and each folder's namespace.
 
 tools/check_layers.py            exits 1 and names each line that breaks a rule
 """
@@ -53,12 +53,25 @@ SYSTEM = re.compile(
 TEST_SUPPORT = re.compile(r"(.*_test\.cc|test_.*\.h|testing\.h|raw_socket\.h)")
 # nlohmann's parser has no limits. Only base/json.cc and tests may call it.
 RAW_JSON_PARSER = re.compile(r"[jJ]son::(parse|sax_parse|accept)\(")
+NAMESPACE = re.compile(r"^namespace (paceline[\w:]*) \{", re.M)
+# All other folders have the namespace of their top-level folder's name.
+OWN_NAMESPACE = {"base": "paceline", "worker.h": "paceline::worker", "trainers/custom": "paceline::worker"}
 
 
 def layer_of(folder):
     """The longest entry of the table that contains this folder."""
     folder = TREE_PREFIX.sub("", folder)
     return max((name for name in MAY_INCLUDE if f"{folder}/".startswith(f"{name}/")), key=len, default=folder)
+
+
+def namespace_problems(name, text):
+    """Checks a file's last namespace. Those before it have forward declarations, or overloads for foreign types."""
+    place = name.relative_to("paceline")
+    exceptions = (namespace for where, namespace in OWN_NAMESPACE.items() if place.is_relative_to(where))
+    expected = next(exceptions, f"paceline::{place.parts[0]}")
+    for found in NAMESPACE.findall(text)[-1:]:
+        if not f"{found}::".startswith(f"{expected}::"):
+            yield f"{name}: expected the namespace {expected}, got {found}"
 
 
 def problems(root):
@@ -73,7 +86,10 @@ def problems(root):
         if folder not in MAY_INCLUDE:
             yield f"{name}: folder {folder} is not in the table"
             continue
-        for number, line in enumerate(path.read_text().splitlines(), 1):
+        text = path.read_text()
+        if name.parts[0] == "paceline":
+            yield from namespace_problems(name, text)
+        for number, line in enumerate(text.splitlines(), 1):
             if folder != "os" and SYSTEM.search(line) and not TEST_SUPPORT.fullmatch(path.name):
                 yield f"{name}:{number}: only os/ may call the operating system"
             if ours := OURS.match(line):
@@ -93,7 +109,7 @@ def problems(root):
 def main():
     root = pathlib.Path(sys.argv[1]) if len(sys.argv) > 1 else ROOT
     found = list(problems(root))
-    print("\n".join(found) if found else "layers: kept")
+    print("\n".join(found) if found else "layers and namespaces: kept")
     return 1 if found else 0
 
 

@@ -48,6 +48,17 @@ def test_fixtures_keep_the_layers_and_stay_out_of_the_product(tmp_path):
     ]
 
 
+def test_a_namespace_with_another_name_than_its_folder_is_found(tmp_path):
+    plant(tmp_path, "paceline/cluster/a.h", "namespace paceline::core::agent {\n}\n")
+    plant(tmp_path, "paceline/cluster/b.h", "namespace paceline::core {\n}\nnamespace paceline::cluster {\n}\n")
+    plant(tmp_path, "paceline/monitoring/report/c.h", "namespace paceline::monitoring {\n}\n")
+    plant(tmp_path, "paceline/sim/d.h", "namespace paceline::simulator {\n}\n")
+    assert run("check_layers.py", tmp_path).stdout.splitlines() == [
+        "paceline/cluster/a.h: expected the namespace paceline::cluster, got paceline::core::agent",
+        "paceline/sim/d.h: expected the namespace paceline::sim, got paceline::simulator",
+    ]
+
+
 def test_a_json_parser_without_limits_is_found(tmp_path):
     plant(tmp_path, "paceline/runtime/a.cc", "const auto value = Json::parse(text);\n")
     result = run("check_layers.py", tmp_path)

@@ -1,7 +1,7 @@
 """Gives each value that a script logs its step and its weight, and tells the run about this worker.
 
-paceline/runtime/telemetry.h sends the values, and paceline/monitoring/report/observer/metric_means.h averages them over the
-workers.
+paceline/runtime/telemetry.h sends the values, and paceline/monitoring/report/observer/metric_means.h averages
+them over the workers.
 """
 
 from __future__ import annotations
