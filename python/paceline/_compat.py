@@ -240,14 +240,14 @@ def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
 
-def graph_nodes(roots: Iterable[Node | None], goes_on: Callable[[Any], bool] = bool) -> set[Node]:
-    """Returns the nodes of an autograd graph, from the roots down to the first ones for which `goes_on` is false."""
+def graph_nodes(roots: Iterable[Node | None], descends: Callable[[Any], bool] = bool) -> set[Node]:
+    """Returns the nodes of an autograd graph, from the roots down to the first ones for which `descends` is false."""
     found, waiting = set(), list(roots)
     while waiting:
         node = waiting.pop()
         if node is not None and node not in found:
             found.add(node)
-            if goes_on(node):
+            if descends(node):
                 waiting += [source for source, _ in node.next_functions]
     return found
 

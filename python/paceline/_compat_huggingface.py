@@ -37,7 +37,7 @@ def optimizers_and_schedulers_of(accelerator: Accelerator) -> tuple[list[torch.o
 
 
 def mark_skipped(wrapper: object, is_skipped: bool) -> None:
-    """Accelerate and the `Trainer` hold their scheduler if the optimizer's wrapper has seen an overflow."""
+    """Accelerate and the `Trainer` skip their scheduler if the optimizer's wrapper has seen an overflow."""
     if hasattr(wrapper, "_is_overflow"):
         _patches.ACCELERATE.replace(wrapper, "_is_overflow", is_skipped)
 

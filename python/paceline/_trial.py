@@ -238,9 +238,9 @@ def compare(case: Case, program: str, with_ddp: bool) -> list[Row]:
         try:
             result = _run(commands)
         except ChildProcessError as failure:
-            is_excused = way == "DDP" or (reference is None and case not in (OVER_TLS, DEFAULTS))
+            may_fail = way == "DDP" or (reference is None and case not in (OVER_TLS, DEFAULTS))
             rows.append(
-                Row(case.name, way, good=is_excused, note=f"{'cannot run here' if is_excused else 'fails'}: {failure}")
+                Row(case.name, way, good=may_fail, note=f"{'cannot run here' if may_fail else 'fails'}: {failure}")
             )
             if reference is None:
                 break

@@ -288,7 +288,7 @@ class _Fit:
             session.configure(starts_epochs_after_wait=True)
         session.share_framework(self.callbacks)
         if session.setup.has_groups:
-            self._loop.ignore_stops_while(lambda: session.setup.must_go_on and not session.cursor.is_done)
+            self._loop.ignore_stops_while(lambda: session.setup.must_continue and not session.cursor.is_done)
         for config in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(config.scheduler, config.interval if config.frequency == 1 else "other")
 
@@ -410,8 +410,8 @@ class _Fit:
 
     def _run_epoch(self, own_data: Iterator[object]) -> None:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
-        end, is_cut, passed_steps = self._seen, False, session.progress.step
-        while not is_cut:
+        end, is_stopped, passed_steps = self._seen, False, session.progress.step
+        while not is_stopped:
             work = feeder.next_work(own_data, self._redo_validation)
             if work is None:
                 break
@@ -423,13 +423,13 @@ class _Fit:
             else:
                 first = end
             end = min(first + work.accumulation, feeder.length or sys.maxsize)
-            is_cut = not self._train(work, first, end)
+            is_stopped = not self._train(work, first, end)
             self.name_partial_metrics()
-            if not is_cut and feeder.end_work(work.window) and end < trainer.num_training_batches:
+            if not is_stopped and feeder.end_work(work.window) and end < trainer.num_training_batches:
                 if not loop.wants_to_stop:
                     self._end_step(end, is_last=False)
-                is_cut = loop.wants_to_stop
-            is_cut = is_cut or not self._pass_steps_of_others()
+                is_stopped = loop.wants_to_stop
+            is_stopped = is_stopped or not self._pass_steps_of_others()
             passed_steps = session.progress.step
         if feeder.is_shared:
             session.leave_epoch()
@@ -439,7 +439,7 @@ class _Fit:
             end = self._trained_batches()
             is_complete = end == feeder.length or session.cursor.epoch < session.progress.epoch
         else:
-            is_complete = not is_cut and not session.cursor.is_done
+            is_complete = not is_stopped and not session.cursor.is_done
             if trainer.should_stop or loop.wants_to_stop or trainer.current_epoch + 1 == trainer.max_epochs:
                 session.leave_epoch()
         if is_complete:

@@ -637,7 +637,7 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
         if is_main():
             old_files.of_worker(current().settings).keep(os.path.realpath(path))
         saved_folders.note_file(path)
-        board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
+        board.save(obj, pathlib.Path(path), current().position, current().cursor.is_behind)
         # It may have written a path that the main worker does not use.
         if not is_main() and not current().cursor.is_behind:
             saved_files.note_written(current().settings, os.path.realpath(path), "other")

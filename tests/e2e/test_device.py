@@ -224,12 +224,12 @@ exchange, gradients = (
 assignment = Assignment(
     0, "synchronous", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True
 )
-gradients.begin(engine, screen=norms.append, assignment=assignment)
+gradients.begin(engine, check_norm=norms.append, assignment=assignment)
 gradients.weight = 3
 loss = sum(own.float().sum() for own in weights)
 sim_device.waits.clear()
 loss.backward()
-gradients.screen(is_scaled=False)
+gradients.check_norm(is_scaled=False)
 assert sim_device.waits.total() == 2, (
     f"one for the backward pass, and one for the header of the mean: {sim_device.waits}"
 )

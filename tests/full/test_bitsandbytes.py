@@ -57,7 +57,7 @@ def test_adamw_stands_in_on_the_servers_and_goes_on_from_the_state(name):
         ServerOptimizer(FlatModel([other]), [reference]),
     )
     assert servers.hyperparameters() == expected.hyperparameters() and name in servers.substitution
-    (vectors, scalars), (exact, _) = servers.hand_over(), expected.hand_over()
+    (vectors, scalars), (exact, _) = servers.export_state(), expected.export_state()
     assert scalars == [3, 0] and ((vectors - exact).norm(dim=1) < 0.03 * exact.norm(dim=1)).all()
 
 

@@ -175,7 +175,8 @@ class FakeBackend:
         self.tasks = [AuditTask(0, 0, size), AuditTask(1, 0, cut), AuditTask(2, cut, size)]
         self.begin_phase(enrollment, replica)
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
-        self.is_in, self.exchanges, self.tries, self.is_pinned, self.is_void = self.rank == 0, 0, 0, False, False
+        self.is_in, self.exchanges, self.tries = self.rank == 0, 0, 0
+        self.is_irreversible = self.is_failed = False
 
     def begin_phase(self, enrollment, replica):
         self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
@@ -254,16 +255,16 @@ class FakeBackend:
         return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))
 
     def end_step(self, sample):
-        assert self.is_pinned or not self.is_void
-        self.step, self.exchanges, self.tries, self.is_pinned, self.is_void = self.step + 1, 0, 0, False, False
+        assert self.is_irreversible or not self.is_failed
+        self.step, self.exchanges, self.tries, self.is_irreversible, self.is_failed = self.step + 1, 0, 0, False, False
 
     def abort_step(self):
-        assert self.is_void and not self.is_pinned
+        assert self.is_failed and not self.is_irreversible
         self.run.repeated.add(self.step)
-        self.tries, self.is_void = self.tries + 1, False
+        self.tries, self.is_failed = self.tries + 1, False
 
-    def pin_step(self):
-        self.is_pinned = True
+    def mark_irreversible(self):
+        self.is_irreversible = True
 
     def await_main(self, step):
         run = self.run
@@ -340,8 +341,8 @@ class FakeBackend:
         vectors = self.run.vectors[self.step, self.exchanges]
         self.run.wait(lambda: len(vectors) == len(self.run.shares(self.step)))
         self.exchanges += 1
-        self.is_void = self.run.aborts.get(self.step) == self.exchanges - 1
-        if self.is_void:
+        self.is_failed = self.run.aborts.get(self.step) == self.exchanges - 1
+        if self.is_failed:
             return None
         total = sum(weight for weight, _ in vectors.values())
         self.vector[:] = sum(weight / total * vector for _, (weight, vector) in sorted(vectors.items()) if weight)

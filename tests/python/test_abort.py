@@ -35,7 +35,7 @@ def test_aborts_and_replays_change_nothing(name):
     steps = -(-10 // script.accumulation) if script.is_told else 10
     # In the later epochs, exchange 0 of the first step is that for the order.
     aborts = {0: 0, 2: 0, 2 * steps - 1: 0, steps: 1, 2 * steps: 0}
-    if not script.is_told or script.steps_after_loop:  # A step that may add to earlier gradients is pinned.
+    if not script.is_told or script.steps_after_loop:  # A step that may add to earlier gradients is irreversible.
         aborts = {0: 0, 2: 0} if script.is_told else {0: 0}
     assert_as_alone(script, FakeRun(lambda _: [5, 3], aborts, replays={1: 1, 2: 0, steps: 1, 2 * steps: 1}))
 
@@ -109,7 +109,7 @@ def test_an_abort_restores_the_generators():
 
 
 @pytest.mark.parametrize("name, exchange", [("closure", 2), ("accumulation that prepare() does not know", 0)])
-def test_a_step_that_cannot_be_repeated_is_pinned(name, exchange):
+def test_a_step_that_cannot_be_repeated_is_irreversible(name, exchange):
     run = FakeRun(lambda _: [5, 3], {4: exchange})
     torch.testing.assert_close(*run.train(SCRIPTS[name], 2))
     assert not run.repeated

@@ -302,7 +302,7 @@ def test_an_audited_run_trains_as_alone_and_shifts_no_counter(kind, script):
 
 def arranged(rows, size, group=1, turn=1):
     batches = [rows[first : first + size] for first in range(0, len(rows), size)]
-    return contrast.arrange(batches, contrast.survey(rows), group, turn)
+    return contrast.arrange(batches, contrast.scan(rows), group, turn)
 
 
 def test_three_audits_see_ten_labels_and_each_sees_one_twice():

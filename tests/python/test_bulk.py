@@ -16,7 +16,7 @@ from paceline._adapters.loops import LoaderLoop
 from paceline._base import transfers
 from paceline._base.backend import Assignment, Tally
 from paceline._engines.collective import CollectiveExchange
-from paceline._engines.lending import LendingView
+from paceline._engines.zero_copy import ZeroCopyView
 from paceline._state import tensors
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.savepoint import Savepoint
@@ -43,7 +43,7 @@ class Operators(TorchDispatchMode):
 def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective):
     """The models have as many tensors as a ResNet-50 and as a LoRA."""
     monkeypatch.setenv(transfers.BLOCKING, "1")  # A dispatch mode does not see the copier's thread.
-    usual, route, screened = FakeBackend.assignment, {}, []
+    usual, route, checked = FakeBackend.assignment, {}, []
 
     def assignment(backend, *args):
         model = backend.replica.model
@@ -52,8 +52,8 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
             exchange = CollectiveExchange(engine, mock.Mock(calls=[]), model, model.devices()[0], False)
             route["collective"] = lambda: (exchange, exchange.flat)
         elif not route:
-            route["flat"] = LendingView(None, model, backend.vector)
-        return dataclasses.replace(usual(backend, *args), screen=screened.append, is_compared=True, **route)
+            route["flat"] = ZeroCopyView(None, model, backend.vector)
+        return dataclasses.replace(usual(backend, *args), check_norm=checked.append, is_compared=True, **route)
 
     def count(session):
         model = nn.ModuleList(
@@ -87,7 +87,7 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
     added = FakeRun(lambda _: [8]).train(count, 1)[0] - count(None)
     # Each running statistic is written through its `.data`, which launches no kernel.
     added -= {"detach.default": 2 * norms}
-    assert screened and added["_foreach_copy_.default"] and added.total() <= 120, added
+    assert checked and added["_foreach_copy_.default"] and added.total() <= 120, added
 
 
 @pytest.mark.parametrize("scale", [1.0, 4.0])

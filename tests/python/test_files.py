@@ -14,7 +14,7 @@ from paceline._base.environment import Settings
 from paceline._patches import old_files
 from paceline._base import saving
 from paceline._patches.files import SharedFiles
-from paceline._base.saving import AFTER_LOOP, Board, Moment
+from paceline._base.saving import AFTER_LOOP, LoopPosition, StatusBoard
 from paceline._step.session import Session
 
 
@@ -25,14 +25,16 @@ def write(text, path):
 def worker(folder, board, epoch=lambda: 0, is_behind=False, is_trained=False, **options):
     rank = int(not board.is_main)
     settings = Settings(**{"folder": str(folder), "rank": rank, "local": rank} | options)
-    return SharedFiles(settings, lambda: board, lambda: (Moment(epoch(), AFTER_LOOP), is_behind), lambda: is_trained)
+    return SharedFiles(
+        settings, lambda: board, lambda: (LoopPosition(epoch(), AFTER_LOOP), is_behind), lambda: is_trained
+    )
 
 
 def start(folder, **options):
     """Returns new processes of the main worker and of another one."""
     old_files.of_worker.cache_clear()
-    words = memoryview(bytearray(Board.BYTES)).cast("q")
-    return [worker(folder, Board(words, is_main), **options) for is_main in (True, False)]
+    words = memoryview(bytearray(StatusBoard.BYTES)).cast("q")
+    return [worker(folder, StatusBoard(words, is_main), **options) for is_main in (True, False)]
 
 
 def rotate(files, folder, text, temporary):
@@ -52,14 +54,14 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
     def let_main_go_on(_):
         """If two paths share a slot of the board, the other worker may wait for the main one's next epoch."""
         if next(main, "done") == "done":
-            boards[0].show(Moment(epoch + 1, -1))
+            boards[0].publish(LoopPosition(epoch + 1, -1))
 
     if shares_slots:
         monkeypatch.setattr("paceline._base.saving._SLOTS", 1)
     for number, turns in enumerate(itertools.combinations(range(8), 4)):
         (folder := tmp_path / str(number)).mkdir()
-        words = memoryview(bytearray(Board.BYTES)).cast("q")
-        boards = Board(words, True), Board(words, False, sleep=let_main_go_on)
+        words = memoryview(bytearray(StatusBoard.BYTES)).cast("q")
+        boards = StatusBoard(words, True), StatusBoard(words, False, sleep=let_main_go_on)
         workers = [worker(tmp_path, board, lambda: epoch) for board in boards]
         for epoch in range(2):
             names = f"main{epoch}", f"other{epoch}"
@@ -128,9 +130,9 @@ def test_a_saved_buffer_is_a_saved_file_and_each_write_notes_whose_weights_it_ha
         return buffer.getvalue()
 
     write("", tmp_path / "training-began")
-    words = memoryview(bytearray(Board.BYTES)).cast("q")
-    main, other = worker(tmp_path, Board(words, True)), worker(tmp_path, Board(words, False))
-    idle = worker(tmp_path, Board(words, False), is_behind=True)
+    words = memoryview(bytearray(StatusBoard.BYTES)).cast("q")
+    main, other = worker(tmp_path, StatusBoard(words, True)), worker(tmp_path, StatusBoard(words, False))
+    idle = worker(tmp_path, StatusBoard(words, False), is_behind=True)
     for files, name in (other, "shared"), (main, "shared"), (other, "own"), (idle, "old"), (idle, "shared"):
         files.write_bytes(pathlib.Path.write_bytes, tmp_path / name, saved(files is main))
     idle.write_bytes(pathlib.Path.write_bytes, tmp_path / "log", b"text")

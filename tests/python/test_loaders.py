@@ -12,7 +12,7 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
-from paceline._data.draws import call_alike
+from paceline._data.draws import call_seeded
 from paceline._data.order import Order
 from paceline._data.prefetcher import is_prefetcher
 from paceline._data.reader import Reader
@@ -246,7 +246,7 @@ def test_the_processes_of_an_audit_import_nothing_large_under_forkserver():
     modules = ["set(__import__('sys').modules)"]
     with multiprocessing.get_context("forkserver").Pool(1) as pool:
         assert {"colorsys", "torch"} <= pool.apply(eval, modules)
-        assert pool.apply(call_alike, [torch.rand, 1]) == 0.125
+        assert pool.apply(call_seeded, [torch.rand, 1]) == 0.125
         assert "torch._dynamo" not in pool.apply(eval, modules)
 
 

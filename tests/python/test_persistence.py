@@ -78,12 +78,12 @@ def train(session, kind, habit=""):
 
 
 def shared(kind, habit=""):
-    """Returns each worker's weights, and the run's doubt. The third worker joins in the third epoch."""
+    """Returns each worker's weights, and the run's warning. The third worker joins in the third epoch."""
     run = FakeRun(lambda step: [5, 3] if step < 7 else [2, 4, 2])
     results = run.train(functools.partial(train, kind=kind, habit=habit), 3)
-    doubt = run.findings.get((Effect.UNCHECKED, "persistent_processes"))
-    assert doubt == run.findings.get((Effect.NOTE, "persistent_processes"))
-    return results, doubt
+    warning = run.findings.get((Effect.UNCHECKED, "persistent_processes"))
+    assert warning == run.findings.get((Effect.NOTE, "persistent_processes"))
+    return results, warning
 
 
 @pytest.mark.repetitive
@@ -91,9 +91,9 @@ def shared(kind, habit=""):
     "kind, habit", [(Counting, ""), (Shifted, "shares"), (Shifted, "peeks first"), (Shifted, "evaluates")]
 )
 def test_all_workers_train_what_the_processes_give_alone(kind, habit):
-    results, doubt = shared(kind, habit)
+    results, warning = shared(kind, habit)
     torch.testing.assert_close(results, [train(None, kind, habit)] * 3)
-    assert doubt is None
+    assert warning is None
 
 
 @pytest.mark.repetitive
@@ -109,8 +109,8 @@ def test_all_workers_train_what_the_processes_give_alone(kind, habit):
     ],
 )
 def test_the_run_names_a_loader_whose_processes_may_differ(kind, habit, reason):
-    _, doubt = shared(kind, habit)
-    assert kind.__name__ in doubt and reason in doubt
+    _, warning = shared(kind, habit)
+    assert kind.__name__ in warning and reason in warning
 
 
 def after_epochs(count):
@@ -127,7 +127,7 @@ def test_a_worker_that_has_missed_too_much_keeps_the_count_of_epochs_and_says_so
     source, late = after_epochs(3), after_epochs(0)
     late.load_state_dict(source.state_dict(3), 3)
     assert all(own.read(own.window(0)[0]).min() // 100 == 4 for own in (source, late))
-    assert "missed 9 of their batches" in late.persistence.doubt and not source.persistence.doubt
+    assert "missed 9 of their batches" in late.persistence.unchecked_reason and not source.persistence.unchecked_reason
 
 
 def test_old_windows_come_from_further_processes(monkeypatch):
@@ -138,7 +138,7 @@ def test_old_windows_come_from_further_processes(monkeypatch):
     for one in (own, other):
         one.look_for_end(3)
         one.advance(3)
-    assert own.window(0) == other.window(0) and not own.persistence.doubt
+    assert own.window(0) == other.window(0) and not own.persistence.unchecked_reason
 
 
 @pytest.mark.full
@@ -146,4 +146,4 @@ def test_a_second_training_cannot_go_on_with_the_processes_of_a_stream():
     loader = persistent(Counting)
     for is_second in (False, True):
         (own := Stream(loader)).begin(0)
-        assert bool(own.persistence.doubt) == is_second
+        assert bool(own.persistence.unchecked_reason) == is_second

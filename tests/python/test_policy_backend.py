@@ -36,7 +36,7 @@ class FakeServers:
         self.positions = list(positions)
         self.vector, self.offsets, self.pushes, self.differences = torch.ones(100), [], [], []
         self.seconds = []
-        self.doubts = {}
+        self.unchecked = {}
         self.worker = mock.Mock(
             spec=PolicyWorker,
             next=self.next,
@@ -46,7 +46,7 @@ class FakeServers:
             announce=self.offsets.append,
             end_step=self.end_step,
             report_difference=lambda kind, _: self.differences.append(kind),
-            report_unchecked=self.doubts.setdefault,
+            report_unchecked=self.unchecked.setdefault,
             start=lambda: json.dumps(start),
             first_state=lambda: None,
             read=lambda *_: False,
@@ -368,7 +368,7 @@ def test_a_skipped_step_makes_an_undeclared_loop_unchecked(monkeypatch, caplog, 
         optimizer.step()
         scheduler.step()
     assert [rates for rates, *_ in servers.pushes] == [[pytest.approx(cosine(step))] for step in positions[:-1]]
-    assert ("own_count" in servers.doubts) == is_unchecked
+    assert ("own_count" in servers.unchecked) == is_unchecked
     assert caplog.text.count("set the limit in epochs") == (0 if is_declared else 1)
 
 
@@ -450,7 +450,7 @@ def test_a_loop_with_its_own_limit_ends_with_its_schedule(monkeypatch, caplog, e
     script = CountingScript(monkeypatch, has_loader=has_loader)
     assert script.train(epochs, limit=14) == rates_at(range(0, 14, 2))
     assert script.session.progress.updates == script.scheduler.last_epoch == 14
-    assert "schedule has ended at step 14" in caplog.text and ("step_limit" in script.servers.doubts) == has_loader
+    assert "schedule has ended at step 14" in caplog.text and ("step_limit" in script.servers.unchecked) == has_loader
 
 
 @pytest.mark.parametrize(
@@ -492,7 +492,7 @@ def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, upd
         optimizer.step()
         if batch.item() in updated:
             average.update_parameters(model)
-    assert average.n_averaged == count and ("averaged_weights" in servers.doubts) == (count == 2)
+    assert average.n_averaged == count and ("averaged_weights" in servers.unchecked) == (count == 2)
 
 
 def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monkeypatch):
@@ -510,7 +510,7 @@ def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monk
         if count == 6:
             break
     assert json.loads(servers.worker.join.call_args.args[0])["start"]["may_count"]
-    assert "after 6 iterations, but the run has made only 3 steps" in servers.doubts["early_stop"]
+    assert "after 6 iterations, but the run has made only 3 steps" in servers.unchecked["early_stop"]
 
 
 @pytest.mark.parametrize("answers, steps", [([Answer.STATE], 1), ([Answer.STATE, Answer.WAIT], 0)])

@@ -103,10 +103,10 @@ def test_a_script_without_private_state_gets_no_warning_if_the_main_worker_skips
 def test_steps_without_the_main_worker_are_a_doubt_if_its_loop_saves(
     monkeypatch, tmp_path, steps, died_in, has_gap, saves
 ):
-    kinds, session, words = [], sparse_session(steps), memoryview(bytearray(saving.Board.BYTES)).cast("q")
+    kinds, session, words = [], sparse_session(steps), memoryview(bytearray(saving.StatusBoard.BYTES)).cast("q")
     if died_in:
-        saving.Board(words, is_main=True).show(saving.Moment(0, died_in))
-    board = saving.Board(words, is_main=True)
+        saving.StatusBoard(words, is_main=True).publish(saving.LoopPosition(0, died_in))
+    board = saving.StatusBoard(words, is_main=True)
     monkeypatch.setattr(saving, "board", lambda: board)
     monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
     session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
@@ -116,7 +116,7 @@ def test_steps_without_the_main_worker_are_a_doubt_if_its_loop_saves(
         model(batch).mean().backward()
         optimizer.step()
         if saves:
-            board.save({}, tmp_path / "model.pt", session.moment)
+            board.save({}, tmp_path / "model.pt", session.position)
     assert ("missed_saves" in kinds) == (saves and has_gap)
 
 

@@ -32,7 +32,7 @@ def rows(count):
     return torch.randn(count, 4, generator=torch.Generator().manual_seed(0))
 
 
-def test_the_survey_works_with_a_fetcher_that_reads_bins_of_samples(monkeypatch):
+def test_the_scan_works_with_a_fetcher_that_reads_bins_of_samples(monkeypatch):
     """axolotl packs its samples in this way."""
     original = fetch._MapDatasetFetcher.fetch
 
@@ -40,12 +40,12 @@ def test_the_survey_works_with_a_fetcher_that_reads_bins_of_samples(monkeypatch)
         return [original(self, indices) for indices in batch] if isinstance(batch[0], list) else original(self, batch)
 
     monkeypatch.setattr(fetch._MapDatasetFetcher, "fetch", fetch_bins)
-    traits = Reader(DataLoader(rows(3), 2)).survey([[0, 1], [2]])
+    traits = Reader(DataLoader(rows(3), 2)).scan([[0, 1], [2]])
     assert [one.length for one in traits] == [8, 4]
 
 
-@pytest.mark.parametrize("part", ["reader.Reader.survey", "contrast.arrange"])
-def test_an_audit_goes_on_if_its_survey_fails(monkeypatch, part):
+@pytest.mark.parametrize("part", ["reader.Reader.scan", "contrast.arrange"])
+def test_an_audit_goes_on_if_its_scan_fails(monkeypatch, part):
     monkeypatch.setattr(f"paceline._data.{part}", lambda *_: 1 / 0)
     run = FakeRun(lambda _: [5, 3], audit=True)
     for weight in run.train(lambda session: train_on(DataLoader(rows(48), 8), session), 2):

@@ -329,7 +329,7 @@ def test_two_optimizers_share_batch_norm_and_keep_constants():
 
 @pytest.mark.parametrize("splits", [True, False], ids=["batch_size()", "whole batches"])
 def test_a_script_with_its_own_data_keeps_its_schedule_and_scale(splits):
-    """It gives neither its scheduler nor its scaler. Step 1 is void."""
+    """It gives neither its scheduler nor its scaler. Step 1 fails."""
 
     def script(session):
         model = nn.Linear(2, 1)

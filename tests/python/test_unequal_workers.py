@@ -94,15 +94,15 @@ def test_a_text_that_a_joiner_keeps_reaches_the_verdict(stages):
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_huge_loss_scale_does_not_make_a_gradient_look_infinite(dtype):
     model, scaler, norms = nn.Linear(3, 1, dtype=dtype), torch.amp.GradScaler("cpu", 2.0**80), []
-    GradientAverager(FlatModel([model]), [scaler], False).begin(None, screen=norms.append)
+    GradientAverager(FlatModel([model]), [scaler], False).begin(None, check_norm=norms.append)
     scaler.scale(model(torch.ones(3, dtype=dtype)).sum()).backward()
     assert norms == [pytest.approx(2)]
 
 
 @pytest.mark.parametrize("factor", [1, 3])
-def test_the_screen_sees_large_and_small_gradients_after_the_hooks_of_the_script(factor):
+def test_the_norm_check_sees_large_and_small_gradients_after_the_hooks_of_the_script(factor):
     model, norms = nn.Linear(399, 100), []
-    GradientAverager(FlatModel([model]), [], False).begin(None, screen=norms.append)
+    GradientAverager(FlatModel([model]), [], False).begin(None, check_norm=norms.append)
     for parameter in model.parameters() if factor > 1 else ():
         parameter.register_post_accumulate_grad_hook(lambda own: setattr(own, "grad", own.grad.mul_(factor)))
     model(torch.ones(399)).sum().backward()
@@ -110,11 +110,11 @@ def test_the_screen_sees_large_and_small_gradients_after_the_hooks_of_the_script
 
 
 @pytest.mark.parametrize("is_sparse", [False, True])
-def test_the_screen_of_merges_reads_each_row_once_in_16_steps(is_sparse):
+def test_the_norm_check_of_merges_reads_each_row_once_in_16_steps(is_sparse):
     model, norms = nn.Embedding(999, 300, sparse=is_sparse), []
     gradients = GradientAverager(FlatModel([model]), [], False)
     for step in range(16):
-        gradients.begin(None, screen=norms.append, assignment=Assignment(step, "local", []))
+        gradients.begin(None, check_norm=norms.append, assignment=Assignment(step, "local", []))
         model.zero_grad()
         (model(torch.arange(999)).sum(1) @ torch.arange(999.0).sqrt()).backward()
     assert sum(norm**2 for norm in norms) == pytest.approx(300 * sum(range(999)), 1e-4)

@@ -45,13 +45,13 @@ def _await_main(purpose: str) -> None:
     board = saving.board()
     if not board:
         return
-    board.meet(purpose, current().moment)
+    board.barrier(purpose, current().position)
     local_board = saving.local_board()
     if not local_board:
         return
     acts_for_machine = local_board.is_main or not board.has_main
     if acts_for_machine and not current().step:
-        local_board.meet(purpose, current().moment)
+        local_board.barrier(purpose, current().position)
 
 
 def follow_main_worker(state: type[PartialState]) -> None:

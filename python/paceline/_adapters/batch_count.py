@@ -60,7 +60,7 @@ class BatchCount:
             return 0
         if window.assignment.is_extra:  # The script must step after its last batch.
             return -(self._count + len(window.iterations)) % period
-        if window.iterations[0].ends_batch is None:  # Cut iterations fill whole windows, and suit a step on any batch.
+        if window.iterations[0].ends_batch is None:  # Sub-batches fill whole windows, and suit a step on any batch.
             self._period = period
 
         position = window.index * self._accumulation

@@ -219,7 +219,7 @@ class LoaderLoop:
                 session.begin_epoch(epoch)
             self._first_window = session.next_window(or_dummy=True)
         elif session.step:
-            session.step.keep_changes()
+            session.step.take_savepoint()
             if session.setup.stream:
                 session.setup.stream.note_other_loop()
         return self._first_window
@@ -243,12 +243,12 @@ class LoaderLoop:
             return session.dummy_window(min(dummies, self._accumulation))
         if session.step and self._count.steps_too_often(window):
             if (
-                session.setup.can_cut
+                session.setup.can_accumulate
                 and session.setup.division.keeps_iterations
                 and self._has_one_backward
                 and self._accumulation > 1
             ):
-                return session.step.hold_until_last_iteration()
+                return session.step.defer_update()
             text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
             session.backend.report(Effect.DIFFERENCE, "batch_count", text)
         return window
@@ -400,7 +400,7 @@ class OwnDataLoop:
         size = sum(
             division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.window.parts
         )
-        return min(whole, max(size, division.min_samples), session.setup.cutter.limit or whole)
+        return min(whole, max(size, division.min_samples), session.setup.sub_batcher.limit or whole)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         session = self._session

@@ -421,7 +421,7 @@ class _Training:
                 ):
                     trainer.control.should_evaluate = True
                     serve()
-        if self._session.setup.must_go_on and not self._is_after_last_epoch():
+        if self._session.setup.must_continue and not self._is_after_last_epoch():
             trainer.control.should_training_stop = False
 
     def _await_metrics(self) -> bool:

@@ -157,7 +157,7 @@ class SharedEvaluation:
         self._channel.receive()  # Old messages must not fill the queue.
         if not self._seconds or session.settings.is_main_now:
             return
-        if session.setup.cutter.limit:  # This worker has run out of memory before.
+        if session.setup.sub_batcher.limit:  # This worker has run out of memory before.
             return
         if self._can_share():
             self._channel.send(Offer, window.step + 1, statistics.median(self._seconds))

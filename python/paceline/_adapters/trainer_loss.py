@@ -148,7 +148,7 @@ class Loss:
 
     def end_step(self, work: Work) -> None:
         """Records the loss of a step, unless this worker has had only a dummy."""
-        if not (work.window.assignment and work.window.weight) or self._session.gradients.is_void:
+        if not (work.window.assignment and work.window.weight) or self._session.gradients.is_failed:
             metrics = _compat_huggingface.trl_metrics(self._trainer)
             for name in metrics.keys() - {"num_tokens"}:
                 del metrics[name][self._kept.get(name, 0) :]
@@ -159,7 +159,7 @@ class Loss:
         recorder, loss = self._session.recorder, float(self._sum)
         samples = sum(map(self._session.setup.division.samples_of, work.iterations))
         recorder.log(telemetry.usable({"loss": loss, "learning_rate": self._learning_rate}), samples)
-        if self._session.gradients.is_void:
+        if self._session.gradients.is_failed:
             return
         if abs(loss) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
             for mean in self._means.values():

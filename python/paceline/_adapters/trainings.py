@@ -34,7 +34,7 @@ class Trainings:
         self._objects: list[object] = []  # Objects of that training, without its loader.
         self._loader: DataLoader[object] | None = None
         self._place: list[object] = []  # Code and line of each call that leads to the training loop.
-        self._last_start: object = None  # Place and moment of the last loop over any loader.
+        self._last_start: object = None  # Source location and `LoopPosition` of the last loop over any loader.
         self._first_weights: weakref.WeakKeyDictionary[torch.nn.Module, list[list[float]]] = (
             weakref.WeakKeyDictionary()
         )
@@ -89,7 +89,7 @@ class Trainings:
             self._waiting, self._objects = [], []
         place = _place_in_script()
         # As in zip(a, b). The workers share only one of these loaders.
-        is_zipped = self._last_start == (place, current().moment)
+        is_zipped = self._last_start == (place, current().position)
         if is_zipped and place == self._place:
             self._place = []
         is_next = loader is not self._loader and place == self._place and not self._is_validating()
@@ -105,7 +105,7 @@ class Trainings:
             Trainings._attached = current().components
             original = type(loader).__iter__
             self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.
-        self._last_start = None if self._is_validating() else (place, current().moment)
+        self._last_start = None if self._is_validating() else (place, current().position)
         return original(loader)
 
     def _has_script_prepared(self) -> bool:

@@ -55,7 +55,7 @@ class MicroBatchLoop(LoaderLoop):
         super().__init__(session, loader, accumulation, keeps_iterations=False)
         self._kept_gradient: _KeptGradient | None = None
         session.cleanup.callback(self._watch_gradient, None)
-        self._report = functools.cache(lambda *finding: session.backend.report(*finding))
+        self._report = functools.cache(lambda *diagnostic: session.backend.report(*diagnostic))
         session.watch_updates(self._on_update)
 
     def weigh(self, step: Step, tokens: float) -> None:
@@ -82,8 +82,8 @@ class MicroBatchLoop(LoaderLoop):
     def _must_follow(self, step: Step) -> bool:
         """Says whether the script's own count cannot tell where this window ends."""
         setup = self._session.setup
-        is_cut = len(step.window.iterations) > step.window.accumulation(setup)
-        return self._session.cursor.follows_windows or is_cut
+        has_sub_batches = len(step.window.iterations) > step.window.accumulation(setup)
+        return self._session.cursor.follows_windows or has_sub_batches
 
     def _begin_iteration(self, one: Iteration) -> Step:
         step = self._session.begin_iteration(one)

@@ -251,7 +251,7 @@ def _is_fresh(optimizer: Optimizer, schedulers: Sequence[object]) -> bool:
     has_stepped = any(
         state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict)
     )
-    is_loaded = has_stepped or instances.making_of(optimizer).is_overwritten
+    is_loaded = has_stepped or instances.init_args_of(optimizer).is_overwritten
     return not is_loaded and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
 
 
@@ -278,7 +278,7 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
             yield from _setting(
                 "optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES
             )
-        made = instances.making_of(optimizer).groups
+        made = instances.init_args_of(optimizer).groups
         for key in sorted({key for group in made for key in group} - _NO_OPTIMIZER_SETTINGS):
             yield from _setting(
                 "optimizer",
@@ -303,7 +303,7 @@ def _average_facts(components: Components) -> Iterator[Fact]:
 def _schedule_facts(schedulers: Sequence[object]) -> Iterator[Fact]:
     for name, scheduler in _named(schedulers, "scheduler"):
         values = {key.lstrip("_"): value for key, value in getattr(scheduler, "__dict__", {}).items()}
-        keys, arguments = values.keys() - _NO_SCHEDULER_SETTINGS, instances.making_of(scheduler).arguments
+        keys, arguments = values.keys() - _NO_SCHEDULER_SETTINGS, instances.init_args_of(scheduler).arguments
         # Nobody knows which of its attributes are its state.
         if not type(scheduler).__module__.startswith("torch.optim."):
             if getattr(scheduler, "last_epoch", 0) <= 0:

@@ -64,7 +64,7 @@ class Content(NamedTuple):
 
 
 _Collate = Callable[[list[object]], object]
-_Readings = Iterator[tuple[int, dict[str, Content]]]  # Each read gives the sample's index and its parts.
+_Reads = Iterator[tuple[int, dict[str, Content]]]  # Each read gives the sample's index and its parts.
 _IS_RANDOM = {AUGMENTED: Content("random", [], 0)}
 
 
@@ -92,26 +92,26 @@ def read_some(loader: DataLoader[object], among: range | None = None, count: int
     read = functools.partial(_read, loader.dataset, among, count)
     for index, parts in _read_in_child(read, loader.collate_fn) if loader.num_workers else read(list):
         reads.setdefault(index, []).append(parts)
-    repeated = {index: readings for index, readings in reads.items() if len(readings) > 1}
+    repeated = {index: copies for index, copies in reads.items() if len(copies) > 1}
     random = {
         key
-        for readings in repeated.values()
-        for parts in readings
+        for copies in repeated.values()
+        for parts in copies
         for key in parts
-        if any(parts[key] != one.get(key) for one in readings)
+        if any(parts[key] != one.get(key) for one in copies)
     }
-    random |= {AUGMENTED for readings in reads.values() if AUGMENTED in readings[-1]}
+    random |= {AUGMENTED for copies in reads.values() if AUGMENTED in copies[-1]}
     found = {
         f"sample {index}{key}": part
-        for index, readings in repeated.items()
-        for key, part in readings[0].items()
+        for index, copies in repeated.items()
+        for key, part in copies[0].items()
         if key not in random
     }
     found |= {UNSEEDED: _IS_RANDOM[AUGMENTED]} if random - {AUGMENTED} else {}
     return found | _IS_RANDOM if random else found
 
 
-def _read(dataset: Any, among: range | None, count: int, collate: _Collate) -> _Readings:
+def _read(dataset: Any, among: range | None, count: int, collate: _Collate) -> _Reads:
     deadline, generators = time.monotonic() + _SECONDS, Generators.of_dataset(dataset)
     devices = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []
     # The script meets an error of its data set soon enough, and its sampler may use other keys than numbers.
@@ -134,7 +134,7 @@ def _read(dataset: Any, among: range | None, count: int, collate: _Collate) -> _
                 yield index, parts if generators.digest() == before else parts | _IS_RANDOM
 
 
-def _read_in_child(read: Callable[[_Collate], _Readings], collate: _Collate) -> _Readings:
+def _read_in_child(read: Callable[[_Collate], _Reads], collate: _Collate) -> _Reads:
     """A data set may open its files at the first read. The loader's processes must not inherit and share these."""
     deadline = time.monotonic() + _SECONDS + 0.5
     receiver, sender = multiprocessing.Pipe(duplex=False)
@@ -147,8 +147,8 @@ def _read_in_child(read: Callable[[_Collate], _Readings], collate: _Collate) -> 
     if child == 0:
         try:
             torch.set_num_threads(1)  # The parent's threads do not exist here.
-            for reading in read(collate):
-                sender.send(reading)
+            for result in read(collate):
+                sender.send(result)
         finally:
             os._exit(0)
     sender.close()

@@ -1,7 +1,7 @@
 """The interface between a `Session` and the run. `_engines/lockstep.py` and `_engines/policy.py` implement it.
 
 In each step the session gets an `Assignment` from `Backend.next`, averages its gradient through the assignment's
-`Exchange`, and calls `Backend.end_step`. python/README.md explains the terms, such as window, void and pinned.
+`Exchange`, and calls `Backend.end_step`.
 """
 
 from __future__ import annotations
@@ -198,7 +198,7 @@ class Exchange(Protocol):
     def await_mean(self) -> float | None:
         """Waits until the vector holds the weighted mean.
 
-        Returns the sum of the weights, or None if the step is void.
+        Returns the sum of the weights, or None if the step has failed.
         """
 
 
@@ -231,14 +231,14 @@ class Assignment:
     # Whether the others have made the step already. It has no parts then, and gets their means.
     is_replay: bool = False
     # Check of a gradient's norm. It says whether the script may apply the gradient.
-    screen: Callable[[float], object] | None = None
+    check_norm: Callable[[float], object] | None = None
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
     # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the views that take the
     # gradient.
     collective: Callable[[], tuple[Exchange, TensorViews] | None] | None = None
     flat: TensorViews | None = None  # Views of the exchange's vector that save copies, if the step allows them.
-    # Whether the norm for `screen` is only compared with those of the other workers, after the step.
+    # Whether the norm for `check_norm` is only compared with those of the other workers, after the step.
     is_compared: bool = False
     audit: Audit = Audit()
     # Only the parameter server sets the next two fields. Its servers apply the gradient, so the script's optimizer
@@ -255,7 +255,7 @@ class Reason(enum.Enum):
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
     AUDIT = enum.auto()  # The worker computes a background audit, which runs outside the training steps.
     CALIBRATE = enum.auto()  # The worker only times the tasks, which also warms it up.
-    SIT_OUT = enum.auto()  # The plan leaves out this main worker. The rule tells it how small a dummy batch may be.
+    IDLE = enum.auto()  # The plan leaves out this main worker. The rule tells it how small a dummy batch may be.
 
 
 class Pause(NamedTuple):
@@ -264,7 +264,7 @@ class Pause(NamedTuple):
     reason: Reason
     step: int  # The replica's next step.
     run_epoch: int = 0  # The run's epoch, with BEHIND.
-    rule: PartRule = PartRule()  # With AUDIT, CALIBRATE and SIT_OUT.
+    rule: PartRule = PartRule()  # With AUDIT, CALIBRATE and IDLE.
     audit: Audit = Audit()  # With AUDIT. CALIBRATE sets only its tasks.
 
 
@@ -294,7 +294,7 @@ class _CommonBackend(Protocol):
         """
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
-        """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
+        """Sends the run a diagnostic about the script. The run keeps the first text of each effect and kind."""
 
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""
@@ -333,9 +333,9 @@ class ReplicaBackend(_CommonBackend, Protocol):
     replicates: Literal[True]
 
     def abort_step(self) -> None:
-        """Ends a void step that is not pinned. The replica is as it was before, and the run assigns the step again."""
+        """Ends a failed step that can still abort. The replica is unchanged, and the run assigns the step again."""
 
-    def pin_step(self) -> None:
+    def mark_irreversible(self) -> None:
         """Tells the run that the open step cannot be undone, for example because an optimizer is about to change the
         weights.
 

@@ -41,9 +41,7 @@ _SLOTS = 509  # Paths that share a slot cost only a longer wait.
 link, replace, unlink = os.link, os.replace, os.unlink  # `files` wraps those in `os`.
 
 
-class Moment(NamedTuple):
-    """Says where a script is."""
-
+class LoopPosition(NamedTuple):
     epoch: int
     step: int
 
@@ -125,12 +123,12 @@ def preparing_data() -> contextlib.AbstractContextManager[None]:
 
 
 @dataclasses.dataclass
-class Board:
-    """Shared memory, in which the main worker shows where it is and what it has saved. It never waits there.
+class StatusBoard:
+    """Shared memory, in which the main worker publishes where it is and what it has saved. It never waits there.
 
-    Each machine has a board. The words are the main worker's process id, its moment, a count of its waits, and a stamp
-    of the last save for each slot. The id is 0 until a main worker has been here, and _ELSEWHERE once it has been
-    replaced.
+    Each machine has a board. The words are the main worker's process id, its position, a count of its waits, and a
+    stamp of the last save for each slot. The id is 0 until a main worker has been here, and _ELSEWHERE once it has
+    been replaced.
     """
 
     words: memoryview
@@ -138,18 +136,18 @@ class Board:
     clock: Callable[[], float] = time.monotonic
     sleep: Callable[[float], object] = time.sleep
     expects_main: bool = True  # Whether the first main worker starts on this machine.
-    _saves: tuple[Moment | None, dict[str, int]] = (None, {})  # Number of saves of each path at this moment.
-    # Last moment of the main process that this one has replaced, if that one had begun to train.
-    predecessor: Moment | None = None
+    _saves: tuple[LoopPosition | None, dict[str, int]] = (None, {})  # Number of saves of each path at this position.
+    # Last position of the main process that this one has replaced, if that one had begun to train.
+    predecessor: LoopPosition | None = None
 
     BYTES = 8 * (4 + _SLOTS)
 
     def __post_init__(self) -> None:
         if self.is_main:
             has_trained = self.words[0] > 0 and self.words[1] >= 0
-            self.predecessor = Moment(self.words[1], self.words[2]) if has_trained else None
+            self.predecessor = LoopPosition(self.words[1], self.words[2]) if has_trained else None
             self.words.cast("B")[:] = bytes(self.BYTES)
-            self.show(Moment(-1, AFTER_LOOP))
+            self.publish(LoopPosition(-1, AFTER_LOOP))
             self.words[0] = os.getpid()
 
     @property
@@ -170,77 +168,77 @@ class Board:
                 self.words[0] = _ELSEWHERE
             self.__post_init__()
 
-    def show(self, moment: Moment) -> None:
+    def publish(self, position: LoopPosition) -> None:
         """Publishes the script's position.
 
         The script makes no more saves for earlier positions, so nobody needs to wait for them.
         """
         if self.is_main:
             self.words[2] = -1  # A reader must not see the new epoch with the old step.
-            self.words[1] = moment.epoch
-            self.words[2] = moment.step
+            self.words[1] = position.epoch
+            self.words[2] = position.step
 
-    def show_wait(self) -> None:
+    def publish_wait(self) -> None:
         """The script has waited a while for the run, and goes on waiting."""
         if self.is_main:
             self.words[3] += 1
 
-    def save(self, obj: object, path: pathlib.Path, moment: Moment, is_behind: bool = False) -> None:
-        """Afterwards the file has what the main worker has saved there up to this moment.
+    def save(self, obj: object, path: pathlib.Path, position: LoopPosition, is_behind: bool = False) -> None:
+        """Afterwards the file has what the main worker has saved there up to this position.
 
         If there is no file, this worker writes one, unless it `is_behind` the run. Then its model is not that of this
-        moment. On another machine than the main worker's it does nothing.
+        position. On another machine than the main worker's it does nothing.
         """
         if self.words[0] == _ELSEWHERE or not (self.words[0] or self.expects_main):
             return
         name = os.path.realpath(path)
-        stamp = self.stamp(name, moment)
+        stamp = self.stamp(name, position)
         if self.is_main and not is_behind:
             write(obj, path)
-            return self.show_save(stamp)
-        self.await_save(name, moment, stamp)
+            return self.publish_save(stamp)
+        self.await_save(name, position, stamp)
         if not is_behind and not path.exists() and path.parent.is_dir():
             write(obj, path, replaces=False)
 
-    def meet(self, purpose: str, moment: Moment) -> None:
+    def barrier(self, purpose: str, position: LoopPosition) -> None:
         """The other workers of the main worker's machine wait until it has reached or passed this point."""
-        stamp = self.stamp(purpose, moment)
+        stamp = self.stamp(purpose, position)
         if self.is_main:
-            self.show_save(stamp)
+            self.publish_save(stamp)
         elif self.words[0] or self.expects_main:
-            self.await_save(purpose, moment, stamp)
+            self.await_save(purpose, position, stamp)
 
-    def stamp(self, name: str, moment: Moment) -> tuple[int, int]:
+    def stamp(self, name: str, position: LoopPosition) -> tuple[int, int]:
         """Counts a save. Returns its slot and its word, which are the same on all workers."""
-        counts = self._saves[1] if self._saves[0] == moment else {}
+        counts = self._saves[1] if self._saves[0] == position else {}
         counts[name] = counts.get(name, 0) + 1
-        self._saves = moment, counts
+        self._saves = position, counts
         slot = 4 + zlib.crc32(os.fsencode(name)) % _SLOTS
-        word = (zlib.crc32(repr((name, *moment)).encode()) << 24) + counts[name]
+        word = (zlib.crc32(repr((name, *position)).encode()) << 24) + counts[name]
         return slot, word
 
-    def show_save(self, stamp: tuple[int, int]) -> None:
+    def publish_save(self, stamp: tuple[int, int]) -> None:
         self.words[stamp[0]] = stamp[1]
 
-    def await_save(self, name: str, moment: Moment, stamp: tuple[int, int]) -> None:
+    def await_save(self, name: str, position: LoopPosition, stamp: tuple[int, int]) -> None:
         """Waits until the main worker has made this save, or has gone past this point."""
         slot, word = stamp
-        if not self.is_main and not self._await_main(moment, lambda: word <= self.words[slot] <= word | 0xFFFFFF):
+        if not self.is_main and not self._await_main(position, lambda: word <= self.words[slot] <= word | 0xFFFFFF):
             logger.warning(
                 "paceline: the main worker has not saved %s within %.0f s, so the file may be an older one",
                 name,
                 _DEADLINE,
             )
 
-    def _await_main(self, moment: Moment, is_saved: Callable[[], bool]) -> bool:
+    def _await_main(self, position: LoopPosition, is_saved: Callable[[], bool]) -> bool:
         """Returns False at the deadline."""
         words, deadline = self.words, self.clock() + _DEADLINE
-        timeout = _TIMEOUT_AFTER_LOOP if moment.step == AFTER_LOOP else _TIMEOUT_IN_LOOP
+        timeout = _TIMEOUT_AFTER_LOOP if position.step == AFTER_LOOP else _TIMEOUT_IN_LOOP
         seen, waits, since = None, words[3], None
         while not is_saved():
-            main, lives = Moment(words[1], words[2]), is_alive(words[0])
+            main, lives = LoopPosition(words[1], words[2]), is_alive(words[0])
             # Before the training, a main worker that has not shown itself is still to come. Later it is dead.
-            if (lives and main > moment) or (not lives and (moment.epoch >= 0 or words[0] == _ELSEWHERE)):
+            if (lives and main > position) or (not lives and (position.epoch >= 0 or words[0] == _ELSEWHERE)):
                 return True
             if main != seen:
                 seen, since = main, None
@@ -262,7 +260,7 @@ def is_alive(process: int) -> bool:
         return False
 
 
-def board() -> Board | None:
+def board() -> StatusBoard | None:
     """Returns this process's board. There is none without a run."""
     if environment.settings is None:
         return None
@@ -271,7 +269,7 @@ def board() -> Board | None:
     return own
 
 
-def local_board() -> Board | None:
+def local_board() -> StatusBoard | None:
     """Returns a second board for a further machine with several workers.
 
     Its first worker has the part of the main worker there.
@@ -281,32 +279,33 @@ def local_board() -> Board | None:
 
 
 @functools.cache
-def _open_board(settings: environment.Settings) -> Board:
-    return Board(_map_words(settings, "main-worker.state"), settings.is_main_now, expects_main=not settings.is_remote)
+def _open_board(settings: environment.Settings) -> StatusBoard:
+    words = _map_words(settings, "main-worker.state")
+    return StatusBoard(words, settings.is_main_now, expects_main=not settings.is_remote)
 
 
 @functools.cache
-def _open_local_board(settings: environment.Settings) -> Board:
-    return Board(_map_words(settings, "first-worker.state"), settings.local == 0)
+def _open_local_board(settings: environment.Settings) -> StatusBoard:
+    return StatusBoard(_map_words(settings, "first-worker.state"), settings.local == 0)
 
 
 def _map_words(settings: environment.Settings, name: str) -> memoryview:
     try:
         with open(pathlib.Path(settings.folder_now(), name), "a+b") as file:
-            file.truncate(Board.BYTES)
-            memory = mmap.mmap(file.fileno(), Board.BYTES)
+            file.truncate(StatusBoard.BYTES)
+            memory = mmap.mmap(file.fileno(), StatusBoard.BYTES)
     except OSError:  # The run's folder is gone. Then nobody waits for the main worker.
-        memory = mmap.mmap(-1, Board.BYTES)
+        memory = mmap.mmap(-1, StatusBoard.BYTES)
     return memoryview(memory).cast("q")
 
 
-def show(epoch: int, step: int) -> None:
-    """Calls `Board.show` on this process's boards."""
+def publish(epoch: int, step: int) -> None:
+    """Calls `StatusBoard.publish` on this process's boards."""
     for own in filter(None, (board(), local_board())):
-        own.show(Moment(epoch, step))
+        own.publish(LoopPosition(epoch, step))
 
 
-def show_wait() -> None:
-    """Calls `Board.show_wait` on this process's boards."""
+def publish_wait() -> None:
+    """Calls `StatusBoard.publish_wait` on this process's boards."""
     for own in filter(None, (board(), local_board())):
-        own.show_wait()
+        own.publish_wait()

@@ -39,7 +39,7 @@ def is_plain(tensor: torch.Tensor) -> bool:
     return tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_sparse and tensor.is_contiguous()
 
 
-def spare_bytes(device: torch.device) -> int:
+def free_bytes(device: torch.device) -> int:
     """Returns the device's free memory. It is 0 if the device does not say, or if its copies block."""
     try:
         return int(_streams(device).mem_get_info(device)[0])

@@ -18,7 +18,7 @@ import torch
 T = TypeVar("T")
 
 FRONT = 6  # Samples of a small audit.
-# Limits of a survey. With a time limit, the workers would choose different samples.
+# Limits of a scan. With a time limit, the workers would choose different samples.
 MAX_SAMPLES, _MAX_VALUES = 128, 4 << 20
 
 
@@ -29,7 +29,7 @@ class Traits(NamedTuple):
     length: int
 
 
-def survey(samples: Iterable[object]) -> list[Traits]:
+def scan(samples: Iterable[object]) -> list[Traits]:
     """Describes the first samples."""
     found: list[Traits] = []
     total = 0

@@ -80,7 +80,7 @@ class Draws(_compat.OperatorMode):
         return seed in self._new_seeds
 
 
-def call_alike(function: Callable[[T], R], argument: T) -> R:
+def call_seeded(function: Callable[[T], R], argument: T) -> R:
     """Seeds the global generators, and fixes the draws of the call."""
     Generators().seed(SEED)
     with torch.random.fork_rng([]), Draws():

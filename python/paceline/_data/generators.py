@@ -36,7 +36,7 @@ def seed_all(seed: int) -> None:
     torch.manual_seed(seed)
 
 
-def seed_alike(seed: int) -> None:
+def seed_by_default(seed: int) -> None:
     """Seeds PyTorch and NumPy, each unless the script has done so.
 
     Then a random split of the data is the same on all workers.

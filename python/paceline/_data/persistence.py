@@ -2,7 +2,7 @@
 the next.
 
 These copies cannot be sent to another worker. So each worker gives its own processes the history that they have
-alone, or else notes a doubt.
+alone, or else marks the result as unchecked.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Persistence:
     def __init__(self, loader: DataLoader[object]) -> None:
         self._loader = loader
         self._values = _values_in(loader.dataset)
-        self.doubt = ""  # Message for the user, or an empty text.
+        self.unchecked_reason = ""  # Message for the user, or an empty text.
 
     def note_start(self) -> None:
         """The processes copy the data set now.
@@ -45,11 +45,11 @@ class Persistence:
         """
         now = _values_in(self._loader.dataset)
         if path := next((path for path, value in self._values.items() if now.get(path) not in (value, _SHARED)), None):
-            self.distrust(f"the script has changed {path:.100} before these processes started")
+            self.mark_unchecked(f"the script has changed {path:.100} before these processes started")
 
-    def distrust(self, reason: str) -> None:
+    def mark_unchecked(self, reason: str) -> None:
         name = type(self._loader.dataset).__name__
-        self.doubt = self.doubt or (
+        self.unchecked_reason = self.unchecked_reason or (
             f"the loader of {name} has persistent processes, and {reason}. So they may give other samples than alone. "
             "Set persistent_workers=False, and give the data set its epoch from the script"
         )
@@ -112,13 +112,13 @@ class Processes:
             while can_read and self._batches <= batches and watchdog.load(next, self, _END) is not _END:
                 pass  # One batch more than the run has trained shows a loop that was left early.
         if not can_read:
-            self._persistence.distrust(
+            self._persistence.mark_unchecked(
                 f"a worker has missed {lacking} of their batches, which are too many to read again"
             )
         elif self._batches > batches:
-            self._persistence.distrust("the script has left its loop before the end of the stream")
+            self._persistence.mark_unchecked("the script has left its loop before the end of the stream")
         elif (self.loops, self._batches) != (loops, batches):
-            self._persistence.distrust("a worker could not repeat the epochs that it has missed")
+            self._persistence.mark_unchecked("a worker could not repeat the epochs that it has missed")
         self.loops, self._batches = loops, batches
 
 

@@ -17,7 +17,7 @@ from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
 from paceline._data import contrast
 from paceline._data.division import SeededBatch
-from paceline._data.draws import call_alike
+from paceline._data.draws import call_seeded
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.order import has_endless_sampler
 from paceline._data.persistence import persistence_of
@@ -61,7 +61,7 @@ class _CachedDataset(_SeededDataset):
         return [copy_of(self._samples[repr(index)]) for index in indices]
 
 
-class _SurveyedDataset(_SeededDataset):
+class _ScannedDataset(_SeededDataset):
     """Answers any request with the traits of the samples that `_CachedDataset` gives for `indices`.
 
     The indices bypass the loader, because a library may replace PyTorch's fetcher with one that regroups them.
@@ -77,7 +77,7 @@ class _SurveyedDataset(_SeededDataset):
             return _SeededDataset.__getitems__(self, [index])
 
         with (generators := Generators.of_dataset(self._dataset)).preserved():
-            return contrast.survey(map(read, self._indices))
+            return contrast.scan(map(read, self._indices))
 
 
 def copy_of(sample: Any) -> Any:
@@ -95,7 +95,7 @@ def repeatable(loader: DataLoader[object]) -> DataLoader[object]:
     One process at most keeps the samples.
     """
     result = copy.copy(loader)
-    collate = functools.partial(call_alike, loader.collate_fn)
+    collate = functools.partial(call_seeded, loader.collate_fn)
     vars(result).update(
         dataset=_CachedDataset(loader.dataset), collate_fn=collate, num_workers=min(1, loader.num_workers)
     )
@@ -146,10 +146,10 @@ class Reader:
         self._requested.popleft()
         return batch
 
-    def survey(self, indices: list[object]) -> list[contrast.Traits]:
+    def scan(self, indices: list[object]) -> list[contrast.Traits]:
         """Reads in another process if the loader does, because a data set may open its files at the first read."""
         own = self._original
-        dataset: Any = _SurveyedDataset(own.dataset, indices)
+        dataset: Any = _ScannedDataset(own.dataset, indices)
         options = {name: getattr(own, name) for name in ("worker_init_fn", "multiprocessing_context")}
         options |= {"num_workers": min(1, own.num_workers), "generator": torch.Generator()}
         loader = DataLoader(dataset, batch_sampler=[[0]], collate_fn=list, **options)

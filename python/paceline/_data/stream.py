@@ -177,7 +177,7 @@ class _Cursor:
     count: int = 0  # Windows read.
     windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # The latest windows.
     size: int = 0
-    first: list[_Batch] | None = None  # Batches of the first window, until `begins_alike` has compared them.
+    first: list[_Batch] | None = None  # Batches of the first window, until `has_same_start` has compared them.
 
     def keep(self, window: _Window) -> None:
         if not self.count:
@@ -241,7 +241,7 @@ class Stream(Seeds):
             loader_inside(loader.dataset.source) if isinstance(loader.dataset, _Batches) else loader
         )
         if self.persistence and not loader.persistent_workers:
-            self.persistence.distrust("the run must begin further loops over the object that wraps it")
+            self.persistence.mark_unchecked("the run must begin further loops over the object that wraps it")
 
     @property
     def length(self) -> int:
@@ -284,7 +284,7 @@ class Stream(Seeds):
         Alone, that loop moves persistent processes on.
         """
         if self.persistence:
-            self.persistence.distrust("the script also reads it outside the steps of this training")
+            self.persistence.mark_unchecked("the script also reads it outside the steps of this training")
 
     def first_samples(self) -> list[list[object]]:
         """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
@@ -311,13 +311,13 @@ class Stream(Seeds):
         """Collates a batch of `window`, or a part of one."""
         return self._loader.collate_fn(_unpack(batch)) if self.batch_size else _unpack(batch)[0]
 
-    def survey(self, samples: _Batch) -> list[contrast.Traits]:
-        return contrast.survey(_unpack([sample])[0] for sample in samples)
+    def scan(self, samples: _Batch) -> list[contrast.Traits]:
+        return contrast.scan(_unpack([sample])[0] for sample in samples)
 
     def end_epoch(self) -> None:
         """The cursor stays open, because under a policy the script's next loop may go on with it."""
 
-    def begins_alike(self) -> bool:
+    def has_same_start(self) -> bool:
         """Says whether the epoch's first window is still the same.
 
         If not, the stream follows the training, and reading ahead changes it.

@@ -47,27 +47,27 @@ class TypedView(FlatView):
             self.parts[dtype] = FlatView(
                 shapes, buffers.new_empty(sum(shape.numel() for shape in shapes), dtype=dtype)
             )
-        self._homes = [own] * model.buffer_count + [self.parts[dtype] for dtype in types]
+        self._owners = [own] * model.buffer_count + [self.parts[dtype] for dtype in types]
         self.vector, self.offsets = buffers, model.offsets
-        self.views = [home.views[index] for index, home in enumerate(self._homes)]
+        self.views = [owner.views[index] for index, owner in enumerate(self._owners)]
         self._shares: dict[tuple[int, ...], list[tuple[FlatView, list[int], list[int]]]] = {}
 
     def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        for home, indices, positions in self._by_home(tuple(bucket)):
-            home.load(indices, [tensors[position] for position in positions], scale)
+        for owner, indices, positions in self._by_owner(tuple(bucket)):
+            owner.load(indices, [tensors[position] for position in positions], scale)
 
     def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        for home, indices, positions in self._by_home(tuple(bucket)):
-            home.store(indices, [tensors[position] for position in positions], scale)
+        for owner, indices, positions in self._by_owner(tuple(bucket)):
+            owner.store(indices, [tensors[position] for position in positions], scale)
 
-    def _by_home(self, bucket: tuple[int, ...]) -> list[tuple[FlatView, list[int], list[int]]]:
+    def _by_owner(self, bucket: tuple[int, ...]) -> list[tuple[FlatView, list[int], list[int]]]:
         """Returns each vector that has tensors of the bucket, with their indices in the model and their positions in
         the bucket.
         """
         if bucket not in self._shares:
-            groups = positions_by(self._homes[index] for index in bucket)
+            groups = positions_by(self._owners[index] for index in bucket)
             self._shares[bucket] = [
-                (self._homes[bucket[group[0]]], [bucket[position] for position in group], group) for group in groups
+                (self._owners[bucket[group[0]]], [bucket[position] for position in group], group) for group in groups
             ]
         return self._shares[bucket]
 

@@ -36,7 +36,7 @@ from paceline._base.backend import (
 from paceline._base.environment import Settings
 from paceline._engines.collective import CollectiveExchange, TypedView
 from paceline._engines.group import Group, Placement
-from paceline._engines.lending import LendingView
+from paceline._engines.zero_copy import ZeroCopyView
 from paceline._state import state
 from paceline._state.base import MergeTask
 from paceline._state.replica import Replica, essential_bytes
@@ -44,7 +44,7 @@ from paceline._worker import Action, BaseRole, LockstepWorker, MergeKind, Outcom
 
 _SNAPSHOTS = (Action.SNAPSHOT, Action.BRIEF_SNAPSHOT, Action.RESULT_SNAPSHOT)
 # Pauses in which the worker has a job besides training.
-_JOBS = {Action.AUDIT: Reason.AUDIT, Action.CALIBRATE: Reason.CALIBRATE, Action.IDLE: Reason.SIT_OUT}
+_JOBS = {Action.AUDIT: Reason.AUDIT, Action.CALIBRATE: Reason.CALIBRATE, Action.IDLE: Reason.IDLE}
 _REASONS = {Action.RETURN: Reason.COMPLETE, Action.BEHIND: Reason.BEHIND, Action.RESTORE: Reason.RESTORED}
 _PRECISIONS = {torch.float16: Precision.FLOAT16, torch.bfloat16: Precision.BFLOAT16, torch.float32: Precision.FLOAT32}
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.
@@ -87,7 +87,7 @@ class LockstepBackend:
         self._is_scaled = _is_scaled(replica)
         model = replica.model
         self.vector = self._worker.vector()
-        self._flat = LendingView(self._worker, model, self.vector)
+        self._flat = ZeroCopyView(self._worker, model, self.vector)
         # The worker needs only the offsets at which the gradients' type changes.
         header, previous = len(model.names) + 1, torch.float32
         for offset, dtype in zip(model.offsets[model.buffer_count :], model.gradient_types(self._is_scaled)):
@@ -112,7 +112,7 @@ class LockstepBackend:
             position.is_extra,
             exchange=self if position.mode == "synchronous" else None,
             is_replay=position.is_replay,
-            screen=self._worker.may_apply if position.is_screened else None,
+            check_norm=self._worker.may_apply if position.is_screened else None,
             rule=position.rule,
             has_scaler=position.has_scaler,
             collective=self._begin_collective if self._collective else None,
@@ -153,7 +153,7 @@ class LockstepBackend:
             if action in (Action.WAIT, *_SNAPSHOTS) and self._replica.has_decisions():
                 raise DecisionsArrived  # The decisions may change the replica, so they must apply before a snapshot.
             if action is Action.WAIT:
-                saving.show_wait()
+                saving.publish_wait()
             elif action is Action.MERGE:
                 self._merge()
             elif action in _SNAPSHOTS:
@@ -241,7 +241,7 @@ class LockstepBackend:
                 open_calls = count_open()
                 if open_calls == 0:
                     self._worker.gathered()
-            saving.show_wait()
+            saving.publish_wait()
         self._flat.end_exchange()
         if outcome is Outcome.RESEND:
             raise Rerouted
@@ -250,7 +250,7 @@ class LockstepBackend:
     def tally(self) -> Tally:
         return self._worker.tally()
 
-    def pin_step(self) -> None:
+    def mark_irreversible(self) -> None:
         self._worker.pin_step()
 
     def end_step(self, sample: Sequence[float]) -> None:

@@ -99,7 +99,7 @@ class MainScript:
             if self._rates() == own:  # Otherwise the script sets a new rate in each step.
                 self._set_rates(rates)
 
-    def goes_on(self, step: int) -> bool:
+    def run_continues(self, step: int) -> bool:
         """This script has ended before `step`. Waits until the run ends, or until the main script pushes that step.
 
         The worker stays in the run meanwhile, so the run misses no partition during the main script's last test.
@@ -115,7 +115,7 @@ class MainScript:
             answer, main_step, rates = self._worker.await_rates(step)
             if answer is not Answer.WAIT or self._settings.is_main_now or time.monotonic() > deadline:
                 return answer, main_step, rates
-            saving.show_wait()
+            saving.publish_wait()
 
     def _positions(self) -> list[int]:
         """Returns the epoch, and the calls of each scheduler that takes a metric."""

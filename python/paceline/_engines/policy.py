@@ -35,12 +35,12 @@ from paceline._engines.tables import sent_whole, tables_of
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state import state
 from paceline._state.replica import Replica
-from paceline._state.tensors import FlatModel, chunks_of, crossing_type
+from paceline._state.tensors import FlatModel, chunks_of, transfer_dtype
 from paceline._worker import Answer, Hyperparameters, PolicyWorker
 from paceline.errors import InvalidArgument
 
 _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
-_MAX_FINDING = 500  # Characters. protocol::Finding allows 2000 bytes.
+_MAX_DIAGNOSTIC = 500  # Characters. protocol::Finding allows 2000 bytes.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 _FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
@@ -63,7 +63,7 @@ def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
             first, *others = filter(len, slices)
             chunk.unpack(
                 transfers.upload(
-                    torch.cat([first, *others]) if others else first, chunk.device, crossing_type(chunk.dtype, 1)
+                    torch.cat([first, *others]) if others else first, chunk.device, transfer_dtype(chunk.dtype, 1)
                 )
             )
 
@@ -305,7 +305,7 @@ class PolicyBackend:
         if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step.
             self._worker.report_difference(kind, text)
         elif effect is Effect.UNCHECKED:
-            self._report_unchecked(kind, text[:_MAX_FINDING])
+            self._report_unchecked(kind, text[:_MAX_DIAGNOSTIC])
         elif effect is Effect.NOTE:
             self._warn(text)
 
@@ -333,14 +333,14 @@ class PolicyBackend:
         if self._main is None or self._settings.is_main_now:
             return False
         progress = self._replica.progress
-        return self._main.goes_on(progress.step - progress.run_start)
+        return self._main.run_continues(progress.step - progress.run_start)
 
     def abandon(self) -> None:
         self._worker.leave()
 
     def _join(self, settings: Settings) -> PolicyWorker:
         model, progress, servers = self._replica.model, self._replica.progress, self._servers
-        vectors, scalars = servers.hand_over()
+        vectors, scalars = servers.export_state()
         description = dataclasses.asdict(settings) | {
             "tensors": servers.describe(),
             "untrained": model.frozen_hash(),
@@ -544,13 +544,13 @@ class PolicyBackend:
             self._update = _Update()
         while True:
             if not is_in_step:
-                self._state.give_if_wanted()
+                self._state.send_if_requested()
             match answer := question():
                 case Answer.WAIT:
-                    self._state.give_if_wanted()
+                    self._state.send_if_requested()
                     if self._main:
                         self._main.while_waiting()
-                    saving.show_wait()
+                    saving.publish_wait()
                 case Answer.STATE:
                     self._state.is_wanted = True
                     self._guard.check_all_rows_next()
@@ -567,7 +567,7 @@ class PolicyBackend:
         self._worker.fetch_optimizer()
         deadline, answer = time.monotonic() + _FETCH_TIMEOUT, Answer.WAIT
         while answer is Answer.WAIT and time.monotonic() < deadline:
-            saving.show_wait()
+            saving.publish_wait()
             answer = self._worker.await_optimizer(to_dlpack(vectors), to_dlpack(scalars))
         return answer is Answer.RETURN
 

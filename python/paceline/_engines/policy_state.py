@@ -77,7 +77,7 @@ class PolicyState:
         finally:
             self._replica.progress.step -= 1
 
-    def give_if_wanted(self) -> None:
+    def send_if_requested(self) -> None:
         if self.is_wanted:
             self.give()
 
@@ -123,7 +123,7 @@ class PolicyState:
     def _add_servers_state(self, optimizer: Optimizer, state_dict: dict[str, object]) -> None:
         vectors, scalars = self._servers.empty_state()
         if self._fetch(vectors, scalars):
-            state_dict["state"] = self._servers.take_back(optimizer, vectors, scalars)
+            state_dict["state"] = self._servers.import_state(optimizer, vectors, scalars)
         else:
             logger.warning(
                 "paceline: the servers have not sent the optimizer's state, "

@@ -157,7 +157,7 @@ class ServerOptimizer:
         """Returns the ascending indices of the tensors that this optimizer trains."""
         return [index for index, group in self._groups.items() if self._owners[group] is optimizer]
 
-    def hand_over(self) -> tuple[torch.Tensor, list[float]]:
+    def export_state(self) -> tuple[torch.Tensor, list[float]]:
         """Returns the state of the script's optimizers as `core::OptimizerStart`. Fresh optimizers have none."""
         model = self._model
         if all(map(_is_fresh, self._optimizers)):
@@ -186,10 +186,10 @@ class ServerOptimizer:
         empty = functools.partial(torch.empty, dtype=torch.float32, device="cpu")
         return empty(vectors, self._model.size), empty(len(self._model.names), scalars)
 
-    def take_back(
+    def import_state(
         self, optimizer: Optimizer, vectors: torch.Tensor, scalars: torch.Tensor
     ) -> dict[int, Mapping[str, object]]:
-        """Undoes `hand_over` for one optimizer.
+        """Undoes `export_state` for one optimizer.
 
         Returns the entry "state" of its `state_dict()`, with float32 tensors on the CPU.
         """

@@ -244,10 +244,10 @@ class Job:
 
     def _collect(self, ended: dict[ActorHandle, _State], outputs: str, command: Command) -> _State:
         """The machine that led last has the model. The main worker's machine has the script's files."""
-        witnesses = [machine for machine, state in ended.items() if state.has_summary or state.exit_code]
-        if not witnesses:
+        reporters = [machine for machine, state in ended.items() if state.has_summary or state.exit_code]
+        if not reporters:
             raise Unavailable("the machines that had the run's model were lost")
-        leader = max(witnesses, key=lambda machine: (ended[machine].has_summary, ended[machine].map_version))
+        leader = max(reporters, key=lambda machine: (ended[machine].has_summary, ended[machine].map_version))
         last = ended[leader]
         if last.has_summary:
             self._copy(leader, last.folder, self.path)

@@ -53,15 +53,15 @@ class _Wrapped:
 class SharedFiles:
     """Wraps a worker's file operations.
 
-    `position` returns the script's moment, and whether it is behind the run. `is_trained` says whether its model has
+    `position` says where the script is, and whether it is behind the run. `is_trained` says whether its model has
     weights of the run.
     """
 
     def __init__(
         self,
         settings: Settings,
-        board: Callable[[], saving.Board | None],
-        position: Callable[[], tuple[saving.Moment, bool]],
+        board: Callable[[], saving.StatusBoard | None],
+        position: Callable[[], tuple[saving.LoopPosition, bool]],
         is_trained: Callable[[], bool],
     ) -> None:
         self._settings, self._is_trained = settings, is_trained
@@ -187,7 +187,7 @@ class SharedFiles:
         with self._in_turn(name, source):
             if self._is_kept(name):
                 return
-            if _is_pinned(name):
+            if _is_in_use(name):
                 self._old.keep(name, saving.copy)
                 write(name)
                 return self._note_written(name)
@@ -229,11 +229,11 @@ class SharedFiles:
 
         Another worker waits for it if it has touched the path or the source.
         """
-        board, (moment, _) = self._board(), self._position()
+        board, (position, _) = self._board(), self._position()
         assert board
         self._follow_saved_files()
         self._known.setdefault(name, None)
-        stamp = board.stamp(name, moment)
+        stamp = board.stamp(name, position)
         if leads := self._leads():
             with self._locked(), contextlib.suppress(OSError):
                 self._marker(name).touch()
@@ -242,10 +242,10 @@ class SharedFiles:
             or self._marker(source).exists()
             or (source != name and not os.path.exists(source))
         ):
-            board.await_save(name, moment, stamp)
+            board.await_save(name, position, stamp)
         yield
         if leads:
-            board.show_save(stamp)
+            board.publish_save(stamp)
 
     def _leads(self) -> bool:
         """Says whether this worker writes the shared files.
@@ -288,7 +288,7 @@ class SharedFiles:
         return saving.locked(self._marker("lock"), _LOCK_SECONDS)
 
 
-def _is_pinned(name: str) -> bool:
+def _is_in_use(name: str) -> bool:
     """Says whether the file must stay the same file: this process has it open, or it is a mount point, as in a
     container.
     """

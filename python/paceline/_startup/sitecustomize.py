@@ -77,7 +77,7 @@ def _attach(module: ModuleType, first_state: object) -> None:
     if text:
         os.environ["PACELINE_WORKER"] = json.dumps(json.loads(text) | {"is_child": True})
     if settings := hooks.environment.settings:
-        # `seed_alike` cannot tell whether the script has seeded it.
+        # `seed_by_default` cannot tell whether the script has seeded it.
         if not settings.is_child and _random_state() == first_state:
             random.seed(settings.seed)
         getattr(hooks, _HOOKS[module.__name__])(module)

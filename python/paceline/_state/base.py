@@ -52,7 +52,7 @@ class Base:
     def __init__(self, model: FlatModel) -> None:
         self._model = model
         self._trained = model.offsets[model.buffer_count]
-        self._cuts = [*range(0, self._trained, _SEGMENT), *range(self._trained, model.size, _SEGMENT), model.size]
+        self._bounds = [*range(0, self._trained, _SEGMENT), *range(self._trained, model.size, _SEGMENT), model.size]
         self._segments: list[Tensor] = []
         self._share = _IDLE_SHARE
         self._is_torn = False  # Whether a merge has stopped halfway. Repeating it would add some changes twice.
@@ -71,15 +71,15 @@ class Base:
         def job() -> None:
             if not self._segments:
                 self._share = _IDLE_SHARE
-                spans = zip(itertools.pairwise(self._cuts), self._homes())
-                self._segments = [_new_segment(end - begin, home) for (begin, end), home in spans]
+                spans = zip(itertools.pairwise(self._bounds), self._devices())
+                self._segments = [_new_segment(end - begin, device) for (begin, end), device in spans]
             for chunk, values in self._pairs():
                 if not take and values.device == chunk.device == _HOST:
                     _compat.copy_all(chunk.split(values), chunk.pieces)
                 else:
                     values.copy_(_moved(take(len(values)) if take else chunk.pack(), values.device))
                 values.add_(0.0)  # The sum has no -0.0, which only one form of the codec would keep.
-            trained = self._segments[self._cuts.index(self._trained) :]
+            trained = self._segments[self._bounds.index(self._trained) :]
             self.norm = math.sqrt(sum(float(segment.dot(segment).nan_to_num(0, 0)) for segment in trained))
 
         self._run(job)
@@ -109,7 +109,7 @@ class Base:
 
     def merge(self, task: MergeTask, moves_weights: bool = True) -> None:
         def job() -> None:
-            for begin, base, chunks in zip(self._cuts, self._segments, self._chunks()):
+            for begin, base, chunks in zip(self._bounds, self._segments, self._chunks()):
                 is_trained, terms = begin >= self._trained, []
                 for index, (groups, *factors) in enumerate(task.terms):
                     message = sparse.empty(len(base), task.depth, groups if is_trained else 0)
@@ -135,22 +135,22 @@ class Base:
 
     def _place(self, share: float) -> None:
         def job() -> None:
-            for index, home in enumerate(self._homes()):
-                self._segments[index] = self._segments[index].to(home)
+            for index, device in enumerate(self._devices()):
+                self._segments[index] = self._segments[index].to(device)
 
         if self._segments and share != self._share:
             self._share = share
             self._run(job)
 
-    def _homes(self) -> list[torch.device]:
-        homes = []
+    def _devices(self) -> list[torch.device]:
+        devices = []
         floats: collections.Counter[torch.device] = collections.Counter()
         for chunks in self._chunks():
-            homes.append(chunks[0].device if len({chunk.device for chunk in chunks}) == 1 else _HOST)
-            floats[homes[-1]] += chunks[-1].stop
-        needs = {home: 4 * (count + _SCRATCH * min(count, _SEGMENT)) for home, count in floats.items()}
-        roomy = {home for home, need in needs.items() if need <= self._share * transfers.spare_bytes(home)}
-        return [home if home in roomy else _HOST for home in homes]
+            devices.append(chunks[0].device if len({chunk.device for chunk in chunks}) == 1 else _HOST)
+            floats[devices[-1]] += chunks[-1].stop
+        needs = {device: 4 * (count + _SCRATCH * min(count, _SEGMENT)) for device, count in floats.items()}
+        fitting = {device for device, need in needs.items() if need <= self._share * transfers.free_bytes(device)}
+        return [device if device in fitting else _HOST for device in devices]
 
     def _chunks(self) -> Iterator[list[Chunk]]:
         """Yields the chunks of each segment. Their spans count from its start."""
@@ -166,7 +166,7 @@ class Base:
             memory = tensor.device, tensor.data_ptr(), tensor.numel()
             if tensor.data_ptr() and owners.setdefault(memory, index) != index:
                 tensors[index] = tensor.detach().clone()
-        for begin, end in itertools.pairwise(self._cuts):
+        for begin, end in itertools.pairwise(self._bounds):
             views: list[Tensor] = []
             for index in range(bisect.bisect_right(offsets, begin) - 1, bisect.bisect_left(offsets, end)):
                 views += _views(tensors[index].detach(), begin - offsets[index], end - offsets[index])
@@ -178,10 +178,10 @@ class Base:
         )
 
 
-def _new_segment(size: int, home: torch.device) -> Tensor:
+def _new_segment(size: int, device: torch.device) -> Tensor:
     """On the host, huge pages save most of the time of the first write."""
-    if home != _HOST:
-        return torch.empty(size, dtype=torch.float32, device=home)
+    if device != _HOST:
+        return torch.empty(size, dtype=torch.float32, device=device)
     memory = mmap.mmap(-1, 4 * size, mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError, AttributeError):  # The kernel or this build of Python has none.
         memory.madvise(mmap.MADV_DONTFORK)  # After a DataLoader's fork, each write would copy a page.

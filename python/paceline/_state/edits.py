@@ -75,7 +75,7 @@ class Edits:
             if any(received["facts"][topic].get(name, value) != value for name, value in values.items())
         }
         pairs = zip(self._optimizers, received["optimizers"]) if edited else ()
-        return any([own.put_back(record, has_other_schedule="schedule" in edited) for own, record in pairs])
+        return any([own.restore(record, has_other_schedule="schedule" in edited) for own, record in pairs])
 
 
 class _FirstSettings:
@@ -98,7 +98,7 @@ class _FirstSettings:
             "attributes": list(map(_checksums, self._attributes)),
         }
 
-    def put_back(self, other: _OptimizerRecord, has_other_schedule: bool) -> bool:
+    def restore(self, other: _OptimizerRecord, has_other_schedule: bool) -> bool:
         """Sets each value that the script of the record `other` has made otherwise.
 
         Returns True if the schedule has changed.
@@ -118,10 +118,10 @@ class _FirstSettings:
         if has_other_schedule and present == self._schedules and len(present) == 1 and present[0].is_repeatable:
             self._replay(self._schedules[0])
         elif has_other_schedule:
-            self._put_back_attributes(other)
+            self._restore_attributes(other)
         return has_other_schedule
 
-    def _put_back_attributes(self, other: _OptimizerRecord) -> None:
+    def _restore_attributes(self, other: _OptimizerRecord) -> None:
         """The script gives its scheduler a metric or a position, or chooses among several schedulers.
 
         So their state stays.

@@ -27,7 +27,7 @@ _optimizers: weakref.WeakValueDictionary[int, Optimizer] = weakref.WeakValueDict
 
 
 @dataclasses.dataclass
-class Making:
+class InitArgs:
     """Says how the script has made an optimizer or a scheduler."""
 
     # The settings of an optimizer's groups.
@@ -37,7 +37,7 @@ class Making:
     is_overwritten: bool = False  # Whether `load_state_dict` has changed the settings of the groups.
 
 
-_makings: dict[int, Making] = {}
+_init_args: dict[int, InitArgs] = {}
 
 
 @functools.cache
@@ -48,11 +48,11 @@ def install() -> None:
         before = _settings_of(instance)
         original(instance, *args, **kwargs)
         _alive[id(instance)] = instance
-        making = making_of(instance)
-        making.groups = making.groups or _settings_of(instance)
+        init_args = init_args_of(instance)
+        init_args.groups = init_args.groups or _settings_of(instance)
         # `load_state_dict` calls `__setstate__`.
         if before and before != _settings_of(instance):
-            making.is_overwritten = True
+            init_args.is_overwritten = True
         # The write that has made a copy must not count as an update.
         if isinstance(instance, swa_utils.AveragedModel):
             instance.n_averaged = instance.n_averaged.clone()
@@ -67,7 +67,7 @@ def install() -> None:
             with contextlib.suppress(TypeError, ValueError):  # The constructor names wrong arguments itself.
                 given = inspect.signature(kind.__init__).bind(None, *args, **kwargs)
                 given.apply_defaults()
-                making_of(instance).arguments = _numbers_in(given.arguments)
+                init_args_of(instance).arguments = _numbers_in(given.arguments)
         return instance
 
     for kind in (Optimizer, torch.amp.GradScaler, swa_utils.AveragedModel):
@@ -77,12 +77,12 @@ def install() -> None:
         _patches.CONSTRUCTORS.replace(base, "__new__", staticmethod(allocate))
 
 
-def making_of(instance: object) -> Making:
+def init_args_of(instance: object) -> InitArgs:
     """The result is empty if the object is older than the record."""
-    if id(instance) not in _makings:
-        _makings[id(instance)] = Making()
-        weakref.finalize(instance, _makings.pop, id(instance))
-    return _makings[id(instance)]
+    if id(instance) not in _init_args:
+        _init_args[id(instance)] = InitArgs()
+        weakref.finalize(instance, _init_args.pop, id(instance))
+    return _init_args[id(instance)]
 
 
 def _settings_of(instance: object) -> list[dict[str, list[float]]]:

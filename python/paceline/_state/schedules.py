@@ -33,20 +33,20 @@ class _Stateful(Protocol):
 class Schedule:
     """Wraps the `step` of a scheduler, which stays the same object.
 
-    `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over
-    batches. `before_step` gets the arguments before each call of the script.
+    `is_suppressed` says when the script's call must do nothing, and `is_in_step` whether the script is inside its
+    loop over batches. `before_step` gets the arguments before each call of the script.
     """
 
     def __init__(
         self,
         scheduler: Scheduler,
-        is_held: Callable[[], bool],
+        is_suppressed: Callable[[], bool],
         is_in_step: Callable[[], bool],
         before_step: Callable[[list[object]], None] = lambda _: None,
     ) -> None:
         self.scheduler = scheduler
         self._step = type(scheduler).step
-        self._is_held, self._is_in_step, self._before_step = is_held, is_in_step, before_step
+        self._is_suppressed, self._is_in_step, self._before_step = is_suppressed, is_in_step, before_step
         self._calls = 0
         self._updates = 0  # This worker's optimizer steps since the last call.
         self._missed = 0  # Steps of other workers that the scheduler has not made.
@@ -185,7 +185,7 @@ class Schedule:
         if args or kwargs:
             self.is_repeatable = False
         follows_dummy, self._follows_dummy = self._follows_dummy, False
-        if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
+        if self._is_suppressed() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
             if self._is_checked and not (self._interval or self._updates) and self._is_in_step():
                 self._interval = "step"
                 self.skip_steps(0)

@@ -122,7 +122,7 @@ class Chunk:
         _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
 
 
-def crossing_type(dtype: torch.dtype, scale: float) -> torch.dtype:
+def transfer_dtype(dtype: torch.dtype, scale: float) -> torch.dtype:
     """Returns the narrowest type in which scaled values cross between a device and the host without a loss."""
     keeps_digits = scale == 1 or (dtype == torch.bfloat16 and math.frexp(scale)[0] == 0.5)
     return dtype if dtype.itemsize == 2 and keeps_digits else torch.float32
@@ -194,7 +194,7 @@ class _CopyPlan:
         def pack(transfer: _Transfer) -> torch.Tensor:
             transfer.views.load(pieces)
             values = transfer.staging
-            return (values if scale == 1 else values.float() * factor).to(crossing_type(values.dtype, scale))
+            return (values if scale == 1 else values.float() * factor).to(transfer_dtype(values.dtype, scale))
 
         for transfer, values in zip(self._transfers, transfers.download(map(pack, self._transfers))):
             transfer.span.copy_(values)
@@ -206,7 +206,7 @@ class _CopyPlan:
         self._direct.store(tensors)
         pieces = self._pieces(tensors)
         for span, staging, views in self._transfers:
-            values = transfers.upload(span, staging.device, crossing_type(staging.dtype, scale))
+            values = transfers.upload(span, staging.device, transfer_dtype(staging.dtype, scale))
             staging.copy_(values if scale == 1 else values.float() * scale)
             views.store(pieces)
 
@@ -473,7 +473,7 @@ class FlatModel:
         tensors = self.tensors()
         self.copier.run(lambda: flat.store(range(len(tensors)), tensors), tensors)
 
-    def set_aside(self) -> Callable[[], None]:
+    def stash_gradients(self) -> Callable[[], None]:
         """Takes the gradients away.
 
         Returns a function that brings them back, and the present values of the buffers.
@@ -482,14 +482,14 @@ class FlatModel:
         for parameter in self.parameters:
             parameter.grad = None
 
-        def bring_back() -> None:
+        def restore() -> None:
             for parameter, gradient in zip(self.parameters, gradients):
                 parameter.grad = gradient
             self.restore_buffers(buffers)
 
-        return bring_back
+        return restore
 
-    def keep_pace_with_device(self) -> None:
+    def await_previous_step(self) -> None:
         """Waits until the device has finished the step before.
 
         A GPU computes asynchronously. Without this wait, the run would measure only how fast the script queues its

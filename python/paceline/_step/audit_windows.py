@@ -31,7 +31,7 @@ from paceline._state.replica import Progress
 from paceline._step.setup import Setup
 from paceline._step.window import Kind, Window
 
-_SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
+_SCANNED_WINDOWS = 8  # Windows from which an audit chooses its batches.
 
 
 class _Cursor(Protocol):
@@ -47,7 +47,7 @@ class _Cursor(Protocol):
 
     def batches_of(self, run_step: int) -> Sequence[Any]: ...
 
-    def cut(self, iterations: list[Iteration]) -> list[Iteration]: ...
+    def split(self, iterations: list[Iteration]) -> list[Iteration]: ...
 
 
 @dataclasses.dataclass
@@ -120,14 +120,14 @@ class AuditWindows:
             self._begin_audit(audit, batches, 0)
         if not self._cursor.setup.has_own_loop:
             self._state.waiting, self._state.waits_since = window, time.perf_counter()
-            self._queue_dry_runs(audit, Kind.DRY_READING)
+            self._queue_dry_runs(audit, Kind.DRY_AUDIT_PASS)
             return self.next_window()
         if assignment.parts:
             return window
         for task in audit.tasks:
-            if iterations := self._reading_iterations(task, batches):
-                return dataclasses.replace(window, kind=Kind.READING, iterations=iterations, task=task)
-            self._decline(task, Kind.READING)
+            if iterations := self._task_iterations(task, batches):
+                return dataclasses.replace(window, kind=Kind.AUDIT_PASS, iterations=iterations, task=task)
+            self._decline(task, Kind.AUDIT_PASS)
         return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
 
     def begin_dry_runs(self, audit: Audit, kind: Kind) -> None:
@@ -155,14 +155,14 @@ class AuditWindows:
             count = len(batches) - 1 if len(batches) > division.accumulation else len(batches)
             candidates = [
                 batches[(first + number) % count]
-                for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))
+                for number in range(min(count, _SCANNED_WINDOWS * division.accumulation))
             ]
             self._state = _State(audit.number, candidates, self._cursor.rule.multiple)
 
     def _queue_dry_runs(self, audit: Audit, kind: Kind) -> None:
         for task in audit.tasks:
             batches = self._audited_batches()
-            iterations = [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]
+            iterations = [dataclasses.replace(one, updates=False) for one in self._task_iterations(task, batches)]
             if iterations:
                 window = Window(
                     kind,
@@ -188,7 +188,7 @@ class AuditWindows:
         else:
             backend.send_projection(Projection(self._state.number, task.number))
 
-    def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
+    def _task_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. A task that does not fit has none."""
         audited, division = self._audited_batches(), self._cursor.setup.division
         if not audited:
@@ -202,7 +202,7 @@ class AuditWindows:
             return []
         if not any(one.weight for one in iterations):
             return []
-        return self._pad_with_dummies(self._cursor.cut(iterations), len(batches))
+        return self._pad_with_dummies(self._cursor.split(iterations), len(batches))
 
     def _part_of_task(self, task: AuditTask, audited: Sequence[Sized]) -> Part:
         """Returns the task's positions. It stretches them in a short window, so that a small audit does not shrink."""
@@ -255,13 +255,13 @@ class AuditWindows:
         if not audited.batches:
             batches = audited.candidates
             if audited.number and setup.reader and setup.division.batch_size:
-                # The survey only makes the audit more sensitive. If it fails, the batches keep their order.
+                # The scan only makes the audit more sensitive. If it fails, the batches keep their order.
                 try:
                     indices = list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES))
-                    traits = watchdog.load(setup.reader.survey, indices)
+                    traits = watchdog.load(setup.reader.scan, indices)
                     batches = contrast.arrange(batches, traits, self._group(), audited.number)
                 except Exception as error:
-                    logger.info("paceline: the survey of the samples for an audit has failed: %r", error)
+                    logger.info("paceline: the scan of the samples for an audit has failed: %r", error)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 

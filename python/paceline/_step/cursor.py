@@ -187,8 +187,8 @@ class Cursor:
                 self.audits.drop_dry_runs()
                 self._apply_rule(answer.rule)
                 return answer
-            if answer.reason in (Reason.AUDIT, Reason.CALIBRATE, Reason.SIT_OUT):
-                self._take_idle_order(answer)
+            if answer.reason in (Reason.AUDIT, Reason.CALIBRATE, Reason.IDLE):
+                self._become_idle(answer)
                 return self._next_assignment(may_read)
             self._apply_pause(answer)
             has_reached_sync_step = sync_step and sync_step <= self.progress.step
@@ -211,12 +211,12 @@ class Cursor:
         self.is_in_epoch = False
         return None
 
-    def _take_idle_order(self, pause: Pause) -> None:
+    def _become_idle(self, pause: Pause) -> None:
         self._apply_rule(pause.rule)
-        if pause.reason is Reason.SIT_OUT:
+        if pause.reason is Reason.IDLE:
             self.audits.cancel()
         else:
-            kind = Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING
+            kind = Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_AUDIT_PASS
             self.audits.begin_dry_runs(pause.audit, kind)
 
     def _catch_up(self) -> None:
@@ -299,21 +299,21 @@ class Cursor:
         is_repeatable = can_redo and not progress.carries_gradients
         if assignment.exchange and not is_repeatable:
             assert self.backend.replicates
-            self.backend.pin_step()
-        is_void = order is not None and step == progress.epoch_start and not self._agree_on_order(order, assignment)
-        if is_void and is_repeatable:
+            self.backend.mark_irreversible()
+        is_failed = order is not None and step == progress.epoch_start and not self._agree_on_order(order, assignment)
+        if is_failed and is_repeatable:
             assert self.backend.replicates
             self.backend.abort_step()
             return None
-        if isinstance(order, Order) and step == progress.epoch_start and not is_void and self.backend.replicates:
+        if isinstance(order, Order) and step == progress.epoch_start and not is_failed and self.backend.replicates:
             order.move_script_generators(progress.epoch)
         iterations = self._iterations(assignment)
         if is_repeatable:
             start = Start.REPEATABLE
-        elif is_void:
-            start = Start.VOID
+        elif is_failed:
+            start = Start.FAILED
         else:
-            start = Start.PINNED
+            start = Start.IRREVERSIBLE
         index = step - progress.epoch_start
         kind = Kind.EXTRA if assignment.is_extra else Kind.STEP
         window = Window(kind, step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
@@ -328,7 +328,7 @@ class Cursor:
         return window
 
     def _agree_on_order(self, order: Order | Stream, assignment: Assignment) -> bool:
-        """Returns False if the step is void."""
+        """Returns False if the step has failed."""
         if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
             return True
         count = self._vote.agree(assignment, self.progress.foreign_seeds, order.shuffles)
@@ -339,13 +339,13 @@ class Cursor:
         if self.setup.is_decoded:  # Each window is one partition of the code.
             return self._partition_iterations(assignment.parts[0])
         if assignment.partitions:
-            return self.cut(self._group_iterations(assignment))
+            return self.split(self._group_iterations(assignment))
         division = self._division()
         if self.setup.order:
             iterations = division.iterations(assignment, self.batches_of, self.setup.dummy_batch(self.progress.epoch))
             if assignment.push and division.keeps_iterations and division.accumulation > 1:
                 iterations = division.as_one_gradient(iterations, len(self.batches_of(assignment.parts[0].step)))
-            return self.cut(iterations)
+            return self.split(iterations)
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Iteration(None, weight)]
 
@@ -364,16 +364,16 @@ class Cursor:
     def _division(self) -> Division:
         """Returns the division of real steps.
 
-        An audit's readings take no batch statistics, so `min_part` does not limit them.
+        An audit's passes take no batch statistics, so `min_part` does not limit them.
         """
         division = self.setup.division
         min_samples = max(division.min_samples, self._rounded_up(self.rule.min_part))
         return dataclasses.replace(division, min_samples=min_samples, pads_window=self.pads_windows)
 
-    def cut(self, iterations: list[Iteration]) -> list[Iteration]:
-        cutter = self.setup.cutter
-        if cutter.limit and self.setup.can_cut:
-            return cutter.cut(iterations, self._division().min_samples)
+    def split(self, iterations: list[Iteration]) -> list[Iteration]:
+        sub_batcher = self.setup.sub_batcher
+        if sub_batcher.limit and self.setup.can_accumulate:
+            return sub_batcher.split(iterations, self._division().min_samples)
         return iterations
 
     def batches_of(self, run_step: int) -> Sequence[Any]:
@@ -398,7 +398,7 @@ class Cursor:
         assert assignment
         decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
         parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
-        if 0 < self.setup.cutter.limit < division.batch_size:
+        if 0 < self.setup.sub_batcher.limit < division.batch_size:
             parts = assignment.parts if decides else []
             if decides:
                 report_disagreement(
@@ -419,7 +419,7 @@ class Cursor:
         dummies = [Iteration(batch, 0.0, updates=False) for _ in range(iterations)]
         if not self._limit.is_reached:
             return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, dummies)
-        # Without a loader, the last step has ended before the script's call of its scheduler. The dummy holds that.
+        # Without a loader, the last step ends before the script calls its scheduler. The dummy suppresses that call.
         for schedule in () if self.setup.order else self._replica.schedules:
             schedule.complete_step()
         window = Window(Kind.PAST_LIMIT, self.progress.step, self.epoch, 0, dummies)
@@ -431,14 +431,14 @@ class Cursor:
 
     def _dummy_batch(self, may_shrink: bool) -> Any:
         """Returns the indices of a dummy's batch, or None without a loader."""
-        division, cutter = self.setup.division, self.setup.cutter
+        division, sub_batcher = self.setup.division, self.setup.sub_batcher
         batch = self.setup.dummy_batch(self.progress.epoch)
         if batch is None:
             return None
         if may_shrink and not self.setup.settings.policy:  # The other workers wait for these dummies.
             batch = division.shrink(batch)
-        if cutter.limit and division.batch_size:
-            batch = batch[: cutter.limit]
+        if sub_batcher.limit and division.batch_size:
+            batch = batch[: sub_batcher.limit]
         return batch
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:

@@ -39,7 +39,7 @@ def _norm(tensors: Sequence[torch.Tensor]) -> float:
     return float(Norm(tensors))
 
 
-class ScheduleBallot(NamedTuple):
+class ScheduleVote(NamedTuple):
     """The part of a `Vote` that compares learning-rate schedules. The highest priority wins, and 0 abstains."""
 
     priority: float = 0.0
@@ -104,12 +104,12 @@ class GradientAverager:
     factor
         Factor for new gradients, after `apply_factors`.
     accumulator
-        Sum of the gradients, while a lack of memory cuts the iterations.
+        Sum of the gradients, while a lack of memory splits the iterations into sub-batches.
     vote
         The step's vote on skipped iterations, if it has one.
     loss
         Loss that is sent in the header, and its mean after the exchange.
-    ballot, tallied
+    schedule_vote, schedule_tally
         This worker's vote on the learning-rate schedule, and the result (see `SchedulerWatch` and `SharedRate`).
     is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
@@ -121,7 +121,7 @@ class GradientAverager:
         Number of backward passes since `begin`.
     is_pending
         Whether some gradients are not exchanged yet.
-    is_void
+    is_failed
         Whether an exchange of this step has failed, so no optimizer may update.
     lacking_rows
         Parameters whose sparse mean has lacked a row that this worker has touched, in any step.
@@ -131,8 +131,8 @@ class GradientAverager:
         self._model = model
         self._scalers = scalers
         self._route: _Route | None = None  # None unless the step exchanges gradients.
-        self._screen: Callable[[float], object] | None = None
-        self._screened: int | None = None  # Count of writes when the gradients passed the screen.
+        self._check_norm: Callable[[float], object] | None = None
+        self._checked_writes: int | None = None  # Count of writes when the gradients passed the norm check.
         self._assignment: Assignment | None = None
         self._compared: list[Norm] = []  # Norms that the run gets at the end of the window.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
@@ -154,9 +154,9 @@ class GradientAverager:
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
-        self.ballot = self.tallied = ScheduleBallot()
+        self.schedule_vote = self.schedule_tally = ScheduleVote()
         self.deferred = self.backward_passes = 0
-        self.is_pending = self.is_void = self._has_had_backward = False
+        self.is_pending = self.is_failed = self._has_had_backward = False
         # `_fingerprints` at the end of a backward pass without an exchange.
         self._pending: dict[int, tuple[int, int]] = {}
         self.hooks = contextlib.ExitStack()
@@ -211,24 +211,24 @@ class GradientAverager:
     def begin(
         self,
         exchange: Exchange | None,
-        is_void: bool = False,
-        screen: Callable[[float], object] | None = None,
+        is_failed: bool = False,
+        check_norm: Callable[[float], object] | None = None,
         assignment: Assignment | None = None,
     ) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._model.copier.wait()
         self._route = _Route(self._model, exchange, assignment) if exchange and assignment else None
-        self._screen, self._screened = screen, None
+        self._check_norm, self._checked_writes = check_norm, None
         self._assignment, self._compared = assignment, []
         self._complete.clear()  # An exception may have ended the last backward pass.
         self._quiet = range(0)
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
-        self.ballot = self.tallied = ScheduleBallot()
+        self.schedule_vote = self.schedule_tally = ScheduleVote()
         self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
-        self.is_pending, self.is_void, self._pending = False, is_void, {}
+        self.is_pending, self.is_failed, self._pending = False, is_failed, {}
 
     def announce_loss(self, loss: torch.Tensor | None) -> None:
         """A backward pass begins at this loss, or with None at something else.
@@ -267,7 +267,7 @@ class GradientAverager:
             self._complete.add(index)
             if self.on_gradient and not (self.deferred or self.accumulator):
                 self.on_gradient(index)
-            elif self._overlaps and self._route and not (self.deferred or self.is_void or self.accumulator):
+            elif self._overlaps and self._route and not (self.deferred or self.is_failed or self.accumulator):
                 self._send_complete_buckets(index)
             else:
                 self._quiet = range(len(self._model.names))
@@ -312,7 +312,7 @@ class GradientAverager:
         else:
             self.average()
             if not self._route:  # Clipping would hide how large the gradient was.
-                self.screen(is_scaled=True)
+                self.check_norm(is_scaled=True)
 
     def work_time(self) -> float:
         """Reads a clock that stops while this worker waits for a mean, in seconds.
@@ -326,8 +326,8 @@ class GradientAverager:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
         self.is_pending = False
         if self._model.has_grown() and self._route:  # The next phase repeats the step.
-            self.is_void = True
-        if self._route and not self.is_void:
+            self.is_failed = True
+        if self._route and not self.is_failed:
             with torch.set_grad_enabled(False):
                 sent = self._send()  # It also waits until the devices have computed the gradients.
                 began = time.perf_counter()
@@ -352,7 +352,7 @@ class GradientAverager:
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        priority, value = self.ballot
+        priority, value = self.schedule_vote
         exchange.vote(vote._replace(needs_resend=self._needs_resend, schedule_priority=priority, schedule_value=value))
         exchange.ready(0, float(self._sent_weight))
         return _Sent(gradients, buffers, own_buffers)
@@ -376,7 +376,7 @@ class GradientAverager:
             self._receive(self._send(), is_resent)
             return
         if total is None:
-            self.is_void = True
+            self.is_failed = True
             return
         if not total > 0:  # No worker has had a sample or a token.
             for parameter in model.parameters:
@@ -390,10 +390,10 @@ class GradientAverager:
             return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
-        self.tallied = ScheduleBallot(tally.result.schedule_priority, tally.result.schedule_value)
+        self.schedule_tally = ScheduleVote(tally.result.schedule_priority, tally.result.schedule_value)
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
-            self.is_void = self.vote.must_repeat
+            self.is_failed = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [
             gradient
@@ -452,16 +452,16 @@ class GradientAverager:
 
     # ---- checks before the update ----
 
-    def screen(self, is_scaled: bool) -> None:
-        """Shows the norm of the gradients to the run, which makes the step void if they look corrupt."""
-        if self._screen is None or self.is_void:
+    def check_norm(self, is_scaled: bool) -> None:
+        """Sends the norm of the gradients to the run. The step fails if they look corrupt."""
+        if self._check_norm is None or self.is_failed:
             return
         by_parameter = self._model.gradients()
         gradients = [gradient for gradient in by_parameter if gradient is not None]
         writes = _compat.count_writes(gradients) + sum(map(id, gradients))
-        if not gradients or (writes == self._screened and not is_scaled):
+        if not gradients or (writes == self._checked_writes and not is_scaled):
             return
-        self._screened = writes
+        self._checked_writes = writes
         # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local
         # damage.
         assignment = self._assignment
@@ -476,21 +476,21 @@ class GradientAverager:
         norm, scale = _norm(sample), float(fetched_scale)
         if math.isinf(norm) and scale > _HUGE_SCALE:
             norm = scale * math.hypot(*(_norm([sample_rows(gradient, step) / scale]) for gradient in gradients))
-        if self._screen(norm / scale if scale else math.inf):
+        if self._check_norm(norm / scale if scale else math.inf):
             return
-        self.is_void = True
+        self.is_failed = True
         # The script may accumulate on top of them, and the replica may go to other workers.
         for gradient in gradients:
             gradient.detach().zero_()
         self._model.reset_broken_statistics()
 
     def report_norms(self) -> None:
-        """Sends the norms that `screen` has kept.
+        """Sends the norms that `check_norm` has kept.
 
         Reading them waits for the device, which is busy with the optimizer's step by now.
         """
-        while self._screen and self._compared:
-            self._screen(float(self._compared.pop()))
+        while self._check_norm and self._compared:
+            self._check_norm(float(self._compared.pop()))
 
     def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
         """Says whether a gradient of this optimizer is not finite.
@@ -542,13 +542,13 @@ class GradientAverager:
 
     def mean_loss(self, loss: float) -> float:
         """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
-        if not self._route or self.is_void:
+        if not self._route or self.is_failed:
             return loss
         exchange, index = self._route.own, len(self._model.names)
         exchange.vector.zero_()[index] = loss
         exchange.ready(0, float(self._sent_weight))
-        self.is_void = exchange.await_mean() is None
-        return loss if self.is_void else float(exchange.vector[index])
+        self.is_failed = exchange.await_mean() is None
+        return loss if self.is_failed else float(exchange.vector[index])
 
     def _times_factor(self, gradient: torch.Tensor) -> torch.Tensor:
         if self.factor == 0:  # A dummy may give NaN.

@@ -114,7 +114,7 @@ class Membership:
         self._facts: list[facts.Fact] = []
 
     def describe(self, setup: Setup, components: Components, epoch: int) -> Setup:
-        """Looks at the script as it would train alone. Returns the setup with the findings."""
+        """Looks at the script as it would train alone. Returns the setup with the results."""
         _check_partitioned(setup)
         own = origin.describe(components)
         found = facts.collect(components, setup.loader, epoch, setup.optimizer_settings)

@@ -61,8 +61,8 @@ def report_out_of_memory(settings: Settings, error: BaseException, samples: int)
 
 
 @dataclasses.dataclass(frozen=True)
-class Cutter:
-    """Cuts the iterations of a window into smaller ones that this worker's script can compute.
+class SubBatcher:
+    """Splits the iterations of a window into sub-batches that fit into this worker's memory.
 
     Attributes
     ----------
@@ -76,7 +76,7 @@ class Cutter:
     limit: int = 0
     accumulation: int = 0
 
-    def cut(self, iterations: list[Iteration], min_samples: int) -> list[Iteration]:
+    def split(self, iterations: list[Iteration], min_samples: int) -> list[Iteration]:
         """Each new iteration should have `min_samples` samples or more."""
         sizes = [len(iteration.indices) for iteration in iterations]
         counts = [-(-size // self.limit) for size in sizes]
@@ -87,14 +87,14 @@ class Cutter:
             if sizes[largest] // (counts[largest] + 1) < min_samples:
                 break
             counts[largest] += 1
-        smaller = [one for iteration, count in zip(iterations, counts) for one in self._split(iteration, count)]
+        smaller = [one for iteration, count in zip(iterations, counts) for one in self._split_one(iteration, count)]
         if not self.accumulation:
             return smaller
         dummy = Iteration(iterations[0].indices[:min_samples], 0.0, exchanges=False, updates=False, ends_batch=False)
-        held = [dataclasses.replace(one, updates=False) for one in smaller[:-1]]
-        return [*(dataclasses.replace(dummy) for _ in range(-len(smaller) % self.accumulation)), *held, smaller[-1]]
+        earlier = [dataclasses.replace(one, updates=False) for one in smaller[:-1]]
+        return [*(dataclasses.replace(dummy) for _ in range(-len(smaller) % self.accumulation)), *earlier, smaller[-1]]
 
-    def _split(self, one: Iteration, count: int) -> list[Iteration]:
+    def _split_one(self, one: Iteration, count: int) -> list[Iteration]:
         size = len(one.indices)
         bounds = [size * number // count for number in range(count + 1)]
         whole = one.whole or (one.indices if count > 1 else None)
@@ -114,10 +114,10 @@ class Cutter:
 
 
 class Accumulator:
-    """Adds up the gradients of cut iterations for a script with its own loop, which knows nothing of the cuts.
+    """Adds up the gradients of sub-batches for a script with its own loop, which knows nothing of them.
 
     The script sees zeros after each iteration but the last one, and its optimizer does nothing then. After the last
-    iteration it finds the gradient of the uncut iterations. The sums are kept in the host's memory, because the device
+    iteration it finds the gradient of the whole batches. The sums are kept in the host's memory, because the device
     has none to spare.
     """
 

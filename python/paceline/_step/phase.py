@@ -12,7 +12,7 @@ from paceline._step.step import Step
 from paceline._step.watchers.audit import Auditor
 from paceline._step.watchers.average_updates import AverageUpdates
 from paceline._step.watchers.counters import CounterWatch, SkipWatch
-from paceline._step.watchers.findings import CopyWatch, UnknownParameterWatch
+from paceline._step.watchers.diagnostics import CopyWatch, UnknownParameterWatch
 from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves

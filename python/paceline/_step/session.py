@@ -53,7 +53,7 @@ from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
 from paceline._step.update_guard import UpdateGuard
-from paceline._step.watchers import findings
+from paceline._step.watchers import diagnostics
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.sums import LossReport, SchedulerWatch
@@ -251,7 +251,7 @@ class Session:
         """
         self.leave_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else checked_count("the epoch", epoch))
-        saving.show(self.moment.epoch, -1)
+        saving.publish(self.position.epoch, -1)
 
     def next_window(self, or_dummy: bool = False) -> Window | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
@@ -261,7 +261,7 @@ class Session:
         """
         self._join()
         if last := self.step:
-            findings.check_skipped_push(self.setup, self.backend, last)
+            diagnostics.check_skipped_push(self.setup, self.backend, last)
         self.end_window()
         step, self._paused = self._paused, None
         if step:
@@ -327,7 +327,7 @@ class Session:
         step.begin_window()
         for watcher in self._watchers:
             watcher.begin_window(step)
-        saving.show(*self.moment)
+        saving.publish(*self.position)
         return step.window
 
     def read(self, one: Iteration) -> Any:
@@ -339,7 +339,7 @@ class Session:
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.window and self.window.kind in (Kind.READING, Kind.DRY_READING):
+        if self.window and self.window.kind in (Kind.AUDIT_PASS, Kind.DRY_AUDIT_PASS):
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(
             self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one))
@@ -481,7 +481,7 @@ class Session:
         for watcher in self._watchers:
             watcher.end_loop()
         self.recorder.flush()
-        saving.show(*self.moment)
+        saving.publish(*self.position)
         return None
 
     def leave_epoch(self) -> None:
@@ -510,23 +510,23 @@ class Session:
 
     def finish(self, error: BaseException | None = None) -> None:
         """Leaves the run. The process calls this at exit, with the exception of a script that has failed."""
-        findings.exit_if_device_failed(self.setup, self.step or self._left, self.cursor.progress.step, error)
+        diagnostics.exit_if_device_failed(self.setup, self.step or self._left, self.cursor.progress.step, error)
         if not self.has_joined:
             return self._membership.leave(has_failed=error is not None)
-        saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)
+        saving.publish(saving.AFTER_LOOP, saving.AFTER_LOOP)
         for watcher in self._watchers:
             watcher.close()
         self.recorder.finish()
         step, left = self.step, self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
         if error is None:
-            findings.warn_if_never_updated(self.setup, self.replica)
+            diagnostics.warn_if_never_updated(self.setup, self.replica)
             if step and step.has_updated:  # The script calls next() on its loader by itself.
                 self.end_window()
             for watcher in self._watchers:
                 watcher.end_training(left)
         self.step = None
-        if error and findings.restarts_after(self.setup, step or self._left, error):
+        if error and diagnostics.restarts_after(self.setup, step or self._left, error):
             return self.backend.abandon()
         self._membership.leave(has_failed=error is not None)
 
@@ -582,12 +582,12 @@ class Session:
         return self.step.window if self.step else None
 
     @property
-    def moment(self) -> saving.Moment:
+    def position(self) -> saving.LoopPosition:
         """The script's position, for `paceline.save`."""
         epoch = self.setup.phase.training * ENDLESS + self.cursor.epoch
         if self.window:
-            return saving.Moment(epoch, self.window.step)
-        return saving.Moment(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
+            return saving.LoopPosition(epoch, self.window.step)
+        return saving.LoopPosition(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
 
     @property
     def has_trained(self) -> bool:
@@ -642,5 +642,5 @@ def shared_files() -> files.SharedFiles:
 
     assert environment.settings
     return files.SharedFiles(
-        environment.settings, saving.board, lambda: (current().moment, current().cursor.is_behind), is_trained
+        environment.settings, saving.board, lambda: (current().position, current().cursor.is_behind), is_trained
     )

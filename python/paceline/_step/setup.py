@@ -26,7 +26,7 @@ from paceline._state.edits import SettingFacts
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import updates
-from paceline._step.memory import Cutter, training_bytes
+from paceline._step.memory import SubBatcher, training_bytes
 from paceline.errors import InvalidArgument
 
 
@@ -82,8 +82,8 @@ class Setup:
     # Whether the script has gone on without a checkpoint that only the first machine has.
     lacks_checkpoint: bool = False
     division: Division = Division()  # Division of the run's batches.
-    cutter: Cutter = Cutter()
-    can_cut: bool = False  # Whether the script can compute a part in several iterations.
+    sub_batcher: SubBatcher = SubBatcher()
+    can_accumulate: bool = False  # Whether the script can compute a part in several iterations.
     is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
 
     @property
@@ -97,7 +97,7 @@ class Setup:
         return self.partitioned is not None and len(self.partitioned.sizes) > 1
 
     @property
-    def must_go_on(self) -> bool:
+    def must_continue(self) -> bool:
         """Whether the script must not stop by its own validation, because the main worker needs its partitions."""
         return self.has_groups and not self.settings.is_main_now
 
@@ -203,10 +203,10 @@ class Setup:
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup.
 
-        It never cuts the partitions of a code, because all workers must compute them alike.
+        It never splits the partitions of a code, because all workers must compute them alike.
         """
         division = dataclasses.replace(self.division, min_samples=self._min_part(model, optimizers))
-        return dataclasses.replace(self, division=division, can_cut=self._allows_cuts(optimizers))
+        return dataclasses.replace(self, division=division, can_accumulate=self._allows_sub_batches(optimizers))
 
     def _min_part(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> int:
         """Returns the samples of the smallest part that a worker may get."""
@@ -216,7 +216,7 @@ class Setup:
         is_audited = bool(self.order and optimizers) and not self.settings.policy
         return min(batch_norm.first_min_samples(model, is_audited), whole)
 
-    def _allows_cuts(self, optimizers: Sequence[Optimizer]) -> bool:
+    def _allows_sub_batches(self, optimizers: Sequence[Optimizer]) -> bool:
         if len(optimizers) != 1 or updates.needs_closure(optimizers[0]):
             return False
         if self.order is None or self.division.batch_size <= 0:  # Only a shared loader can read a part of a batch.
@@ -260,7 +260,7 @@ class Setup:
             min_part=min_part,
             grain=self.grain,
             capacity=self._capacity(),
-            can_accumulate=self.can_cut,
+            can_accumulate=self.can_accumulate,
             checked_batch=self.checked_batch,
             auditing=self._auditing(replica, [fact["name"] for fact in profile["facts"]]),
             batching=dataclasses.asdict(batching) | {"training": self.phase.training},
@@ -282,7 +282,7 @@ class Setup:
             is_possible=bool(self.order and replica.optimizers),
             can_add_dry_runs=not self.has_own_loop,
             may_count=self.has_own_loop and self.depends_on_iteration_count,
-            cuts_batches=0 < self.cutter.limit < self.division.batch_size,
+            cuts_batches=0 < self.sub_batcher.limit < self.division.batch_size,
             has_private_samples=any(name.startswith(UNSEEDED) for name in fact_names),
         )
 
@@ -299,8 +299,8 @@ class Setup:
         if not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
         division = Division(own.batch_size, own.accumulation, keeps_iterations or own.accumulation == 1)
-        cutter = Cutter(limit, own.accumulation if keeps_iterations else 0)
-        return dataclasses.replace(self, own_batching=own, run_batching=run, division=division, cutter=cutter)
+        batcher = SubBatcher(limit, own.accumulation if keeps_iterations else 0)
+        return dataclasses.replace(self, own_batching=own, run_batching=run, division=division, sub_batcher=batcher)
 
     def _batching(self) -> Batching:
         division = self.division
@@ -309,18 +309,18 @@ class Setup:
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
-        division, cutter = self.division, self.cutter
-        if not cutter.limit or not division.batch_size:
+        division, sub_batcher = self.division, self.sub_batcher
+        if not sub_batcher.limit or not division.batch_size:
             return division.units
-        if self.can_cut and not cutter.accumulation:  # The adapter accumulates any number of iterations.
+        if self.can_accumulate and not sub_batcher.accumulation:  # The adapter accumulates any number of iterations.
             return division.units
         may_get_whole_batch = self.settings.policy or self.shares_whole_batches
-        batch_cannot_fit = cutter.limit < division.batch_size and not self.can_cut
+        batch_cannot_fit = sub_batcher.limit < division.batch_size and not self.can_accumulate
         if self.order and may_get_whole_batch and batch_cannot_fit:
             raise InvalidArgument(
-                f"this machine takes {cutter.limit} samples at once, and a batch has {division.batch_size}. "
+                f"this machine takes {sub_batcher.limit} samples at once, and a batch has {division.batch_size}. "
                 "Several iterations need one optimizer without a closure, batches that may be divided, "
                 "and no gradient code",
                 "use split batches",
             )
-        return max(division.min_samples, min(division.units, cutter.limit))
+        return max(division.min_samples, min(division.units, sub_batcher.limit))

@@ -36,7 +36,7 @@ class SeedVote:
             self._report_guess()
 
     def agree(self, assignment: Assignment, last: int, shuffles: bool) -> int | None:
-        """Returns the number for this epoch, or None if the exchange is void. `last` is that of the epoch before."""
+        """Returns the number for this epoch, or None if the exchange fails. `last` is that of the epoch before."""
         self._has_voted = True
         vote = self._cast(last)
         if exchange := assignment.exchange:

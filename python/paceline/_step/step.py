@@ -37,12 +37,12 @@ _SETTLED_AFTER = 8
 class Step:
     """Runs a list of iterations, and then commits or aborts. Only a commit moves the replica.
 
-    Some iterations cannot commit: a dummy, a cut iteration before the last one, and the rest of a void step. A step is
-    void if one of its exchanges has failed. Calls of optimizers, schedulers and scalers are held in these iterations:
-    they do nothing. A `Savepoint` undoes the other changes, such as those of batch norm's statistics.
+    Some iterations cannot commit: a dummy, a sub-batch before the last one, and the rest of a failed step. In these
+    iterations, the update guard suppresses the calls of optimizers, schedulers and scalers. A `Savepoint` undoes the
+    other changes, such as those of batch norm's statistics.
 
-    A void step usually aborts, and the run repeats it. But nothing can undo an update, so the first update pins the
-    step. A pinned step commits even if it becomes void, and the run trains its samples later.
+    A failed step usually aborts, and the run repeats it. But nothing can undo an update, so the first update makes the
+    step irreversible. An irreversible step commits even if it fails, and the run trains its samples later.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class Step:
     ) -> None:
         self.window = window
         self.has_updated = False  # Whether the script has called an optimizer in this window.
-        # Whether it has called an optimizer or a scaler in this iteration, even if the call was held.
+        # Whether it has called an optimizer or a scaler in this iteration, even if the call was suppressed.
         self.has_stepped = False
         # Whether the script has left out a backward pass in the synchronous step that has ended.
         self.has_skipped = False
@@ -60,9 +60,9 @@ class Step:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._iteration: Iteration | None = None
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
-        self._held_updates = 0  # Optimizer calls in iterations that must not update.
-        self._is_pinned = window.start is not Start.REPEATABLE
-        self._was_void: bool | None = None  # Outcome of a step that has ended.
+        self._suppressed_updates = 0  # Optimizer calls in iterations that must not update.
+        self._is_irreversible = window.start is not Start.REPEATABLE
+        self._has_failed: bool | None = None  # Outcome of a step that has ended.
         self._exchange = window.assignment.exchange if window.assignment else None
         # A group without samples in this step pushes too, because the others may need its learning rate.
         has_partitions = bool(window.assignment and window.assignment.partitions)
@@ -74,14 +74,14 @@ class Step:
         self._vote = SkipVote(backend, False, False)
 
     @property
-    def is_void(self) -> bool:
+    def is_failed(self) -> bool:
         """Whether an exchange has failed, or the run has refused the gradient."""
-        return self._gradients.is_void if self._was_void is None else self._was_void
+        return self._gradients.is_failed if self._has_failed is None else self._has_failed
 
     @property
     def is_aborted(self) -> bool:
         """Whether the run repeats this step. That is known from the failed exchange on."""
-        return not self._is_pinned and self.is_void
+        return not self._is_irreversible and self.is_failed
 
     @property
     def needs_whole_repeat(self) -> bool:
@@ -133,27 +133,27 @@ class Step:
     def begin_window(self) -> None:
         window = self.window
         self.has_updated, self._iteration = False, None
-        screen = on_gradient = None
+        check_norm = on_gradient = None
         if window.assignment and self._has_gradient:
-            screen, on_gradient = window.assignment.screen, window.assignment.on_gradient
-        self._gradients.begin(self._exchange, window.start is Start.VOID, screen, window.assignment)
+            check_norm, on_gradient = window.assignment.check_norm, window.assignment.on_gradient
+        self._gradients.begin(self._exchange, window.start is Start.FAILED, check_norm, window.assignment)
         self._gradients.is_audit_only = window.traits.measures
         self._gradients.on_gradient = on_gradient
         if self._exchange:
             lacks_update = self._replica.progress.open_steps > 0
-            can_repeat = window.counts and not self._is_pinned
+            can_repeat = window.counts and not self._is_irreversible
             self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, can_repeat)
         if not self._has_gradient:
-            self._roll_back = self._replica.model.set_aside()
-        self.keep_changes()
+            self._roll_back = self._replica.model.stash_gradients()
+        self.take_savepoint()
 
-    def keep_changes(self) -> None:
-        """Takes the savepoint to which an abort rolls back.
+    def take_savepoint(self) -> None:
+        """Saves the state to which an abort rolls back.
 
         A script may peek at its first batch and then initialise its model. The adapter calls this again then, so an
         abort keeps that work.
         """
-        if not self._is_pinned:
+        if not self._is_irreversible:
             self._roll_back = Savepoint(self._replica.model).roll_back
 
     def begin_iteration(self, one: Iteration) -> None:
@@ -168,11 +168,11 @@ class Step:
             schedule.begin_iteration()
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)
         if one.ends_batch is not None:
-            self._begin_cut_iteration(one)
+            self._begin_sub_batch(one)
         gradients.deferred = 0 if one.exchanges or not self._replica.progress.is_aligned else sys.maxsize
         gradients.factor = one.factor
         self._note_slicing(is_sliced=0 < one.weight < 1 and self.window.trains)
-        if self._is_refused and self.window.trains and one.whole is not None and self._setup.cutter.limit:
+        if self._is_refused and self.window.trains and one.whole is not None and self._setup.sub_batcher.limit:
             text = "a batch does not fit into memory, and its parts give another result than the whole batch"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
         if self.is_sum and one.weight:  # The gradient becomes that of a whole batch.
@@ -181,31 +181,31 @@ class Step:
         if one.seed is not None:
             seed_all(one.seed)
 
-    def _begin_cut_iteration(self, one: Iteration) -> None:
+    def _begin_sub_batch(self, one: Iteration) -> None:
         gradients, iterations = self._gradients, self.window.iterations
         if one is iterations[0] or gradients.accumulator is None:
             gradients.accumulator = Accumulator(self._replica.model.parameters, gradients.loss_scale)
-            self._held_updates = 0
+            self._suppressed_updates = 0
         gradients.accumulator.begin(one)
-        has_added_iterations = len(iterations) > self._setup.cutter.accumulation
-        if one.updates and has_added_iterations and not self._has_followed_cuts():
+        has_added_iterations = len(iterations) > self._setup.sub_batcher.accumulation
+        if one.updates and has_added_iterations and not self._has_followed_sub_batches():
             raise InvalidArgument(
                 "this worker computes its part in several iterations, "
                 "which needs backward() and optimizer.step() in each step",
                 f"{advice.accumulation()} if the script accumulates gradients",
             )
 
-    def _has_followed_cuts(self) -> bool:
-        """Says whether the script has called `backward()` and its optimizer in the cut iterations before the last."""
+    def _has_followed_sub_batches(self) -> bool:
+        """Says whether the script has called `backward()` and its optimizer in the sub-batches before the last."""
         count, backward_passes = len(self.window.iterations), self._gradients.backward_passes
-        has_few_updates = self._held_updates < count // self._setup.cutter.accumulation - 1
+        has_few_updates = self._suppressed_updates < count // self._setup.sub_batcher.accumulation - 1
         has_all_passes = backward_passes >= count - 1
         # A GradScaler may have left out the missing calls of the optimizer.
         if has_few_updates and has_all_passes and not self._replica.scales_loss:
             return False
         if self._replica.progress.period > 1:  # The script accumulates gradients across steps.
             return False
-        has_stepped_without_backward = self._held_updates > 0 and backward_passes == 0
+        has_stepped_without_backward = self._suppressed_updates > 0 and backward_passes == 0
         return not has_stepped_without_backward
 
     def _note_slicing(self, is_sliced: bool) -> None:
@@ -225,17 +225,17 @@ class Step:
     def should_step(self) -> bool:
         """Says whether an update would count now.
 
-        If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of that held
-        call.
+        If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of a
+        suppressed call.
         """
-        is_held = not self.may_commit
+        is_suppressed = not self.may_commit
         # An iteration that only accumulates has no call of the optimizer to make up for.
         would_call_optimizer = self.ends_window or not self.allows_update
-        if is_held and would_call_optimizer and not self.has_stepped:
+        if is_suppressed and would_call_optimizer and not self.has_stepped:
             self.count_update(self.allows_update)
         if not self.ends_window:
             return False
-        return self.may_commit or self.window.traits.imitates
+        return self.may_commit or self.window.traits.fakes_step
 
     def may_update(self, optimizer: Optimizer) -> bool:
         """Completes the gradients, and says whether the optimizer applies them."""
@@ -244,7 +244,7 @@ class Step:
         if not self.may_commit:
             return False
         self._replica.progress.is_aligned = self._iteration is None or self._iteration is self.window.iterations[-1]
-        return self._has_gradient and not self._gradients.is_void and self._hand_over(optimizer)
+        return self._has_gradient and not self._gradients.is_failed and self._route_gradients(optimizer)
 
     def _complete_gradients(self) -> None:
         """Exchanges what no backward pass has exchanged. A script may set its gradients by hand."""
@@ -260,7 +260,7 @@ class Step:
         if gradients.is_pending or not gradients.backward_passes:
             gradients.average()
 
-    def _hand_over(self, optimizer: Optimizer) -> bool:
+    def _route_gradients(self, optimizer: Optimizer) -> bool:
         """The gradients go to the servers, to nobody after an overflow, or to the optimizer.
 
         Returns True in the last case.
@@ -271,8 +271,8 @@ class Step:
             assignment.push(optimizer, self._pushed_weight())
         elif assignment.has_scaler and not self._replica.scales_loss and self._gradients.has_overflow(optimizer):
             self._skip_like_scaler(optimizer)
-        elif self._passes_screen():
-            self.pin()
+        elif self._passes_norm_check():
+            self.mark_irreversible()
             self._check_sparse_rows(optimizer)
             return True
         return False
@@ -304,23 +304,23 @@ class Step:
     def _skip_like_scaler(self, optimizer: Optimizer) -> None:
         """Another worker's GradScaler skips this update.
 
-        It still calls a fused optimizer, and that call pins the step.
+        It still calls a fused optimizer, and that call makes the step irreversible.
         """
         self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
         if not self.is_call_dropped:
-            self.pin()
+            self.mark_irreversible()
 
-    def _passes_screen(self) -> bool:
+    def _passes_norm_check(self) -> bool:
         if not self._replica.scales_loss:  # A GradScaler may have unscaled only some gradients so far.
-            self._gradients.screen(is_scaled=False)
-        return not self._gradients.is_void
+            self._gradients.check_norm(is_scaled=False)
+        return not self._gradients.is_failed
 
-    def pin(self) -> None:
-        """The step can no longer abort. All workers must pin before the same exchange."""
-        if not self._is_pinned:
-            self._is_pinned, self._vote.can_repeat = True, False
+    def mark_irreversible(self) -> None:
+        """The step can no longer abort. All workers must call this before the same exchange."""
+        if not self._is_irreversible:
+            self._is_irreversible, self._vote.can_repeat = True, False
             if self._backend.replicates:
-                self._backend.pin_step()
+                self._backend.mark_irreversible()
 
     def rate_factor(self, optimizer: Optimizer) -> float:
         assignment = self.window.assignment
@@ -333,7 +333,7 @@ class Step:
         progress, counts = self._replica.progress, was_allowed and self.counts
         self.has_stepped = True
         if not was_allowed:
-            self._held_updates += 1
+            self._suppressed_updates += 1
         is_further_optimizer = counts and self.has_updated  # The optimizers of one step make one update together.
         if not is_further_optimizer:
             if counts:
@@ -352,7 +352,7 @@ class Step:
     # ---- the window ends ----
 
     def end_window(self, record: Callable[[Step, bool], None]) -> None:
-        """Completes the window's exchange. Then the step commits or aborts. `record` learns whether it is void."""
+        """Completes the window's exchange. Then the step commits or aborts. `record` learns whether it has failed."""
         window, gradients = self.window, self._gradients
         if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
             gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
@@ -362,18 +362,18 @@ class Step:
             gradients.average()
         gradients.report_norms()
         self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
-        is_void = gradients.is_void
-        self._iteration, self._was_void = None, is_void
+        is_failed = gradients.is_failed
+        self._iteration, self._has_failed = None, is_failed
         if not self.may_commit or not self._has_gradient:
             self._roll_back()
         if self.counts:
-            self._move_position(is_void)
-        record(self, is_void)
+            self._move_position(is_failed)
+        record(self, is_failed)
         if window.traits.commits:
-            self._tell_run()
+            self._commit_or_abort()
         gradients.begin(None)
 
-    def _move_position(self, is_void: bool) -> None:
+    def _move_position(self, is_failed: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
         is_dropped_by_scaler = self.has_stepped and self._backend.replicates
         is_closed = self.has_updated or is_dropped_by_scaler
@@ -385,21 +385,21 @@ class Step:
             )
             self._backend.report(Effect.WAITS, "accumulation", text)
         if order and self.window.index == 0:
-            if is_void:  # Some workers may lack the result of the `SeedVote`.
+            if is_failed:  # Some workers may lack the result of the `SeedVote`.
                 order.foreign_seeds = 0
             progress.foreign_seeds = order.foreign_seeds
 
-    def _tell_run(self) -> None:
+    def _commit_or_abort(self) -> None:
         replica, index = self._replica, self.window.index
         for schedule in replica.schedules:
             schedule.end_step(self.is_aborted)
         replica.mark_trained()
-        replica.model.keep_pace_with_device()
+        replica.model.await_previous_step()
         if self.needs_whole_repeat:
             return None
-        # A worker that aborts a pinned step gets another worker's replica.
+        # A worker that aborts an irreversible step gets another worker's replica.
         if (self._vote.is_outvoted or self.has_diverged) and not self.is_aborted:
-            self.pin()
+            self.mark_irreversible()
             return self._abort()
         if self.is_aborted:
             if self._setup.order and index == 0:  # The repeated step makes a new `SeedVote`.
@@ -420,10 +420,8 @@ class Step:
 
     # ---- for adapters and watchers ----
 
-    def hold_until_last_iteration(self) -> Window:
-        """Treats the window's batches as cut iterations, so that the script may step and zero its gradients after each
-        one.
-        """
+    def defer_update(self) -> Window:
+        """Treats the window's batches as sub-batches, so the script may step and zero its gradients after each one."""
         iterations = [
             dataclasses.replace(iteration, updates=iteration is self.window.iterations[-1], ends_batch=True)
             for iteration in self.window.iterations
@@ -470,4 +468,4 @@ class Step:
         if self._setup.order:
             return max(len(iteration.indices) for iteration in self.window.iterations)
         samples = round(self.window.weight * self._setup.division.batch_size)
-        return min(samples, self._setup.cutter.limit or samples)
+        return min(samples, self._setup.sub_batcher.limit or samples)

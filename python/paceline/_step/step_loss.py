@@ -28,7 +28,7 @@ class StepLoss:
         self.passes = 0
         self.is_known = True
         self._terms: list[SupportsFloat] = []
-        self._cuts: list[tuple[Term, float]] = []  # Terms of the open batch, with their weights.
+        self._passes: list[tuple[Term, float]] = []  # Terms of the open batch, with their weights.
 
     def __float__(self) -> float:
         return sum(map(float, self._terms), 0.0)
@@ -37,16 +37,16 @@ class StepLoss:
         self._terms = [loss]
 
     def end_pass(self, factor: float, weight: float) -> None:
-        """A lack of memory may cut a batch into several passes, which count by their weights."""
+        """A lack of memory may split a batch into sub-batches, which count by their weights."""
         self.passes += 1
         if self.running is None:
             self.is_known = False
         if self.running and weight:
-            self._cuts.append((self.running._replace(factor=factor), weight))
+            self._passes.append((self.running._replace(factor=factor), weight))
         self.running = None
 
     def end_batch(self, total_weight: float) -> None:
         self._terms += [
-            term._replace(factor=term.factor * weight / total_weight) for term, weight in self._cuts if total_weight
+            term._replace(factor=term.factor * weight / total_weight) for term, weight in self._passes if total_weight
         ]
-        self._cuts = []
+        self._passes = []

@@ -32,7 +32,7 @@ from paceline._worker import TelemetrySender
 from paceline.errors import InvalidArgument
 
 _MAX_NAME = 128  # protocol::kMaxMetricName, in bytes.
-_MAX_HELD = 4096  # Limit for waiting values. The recorder drops further values.
+_MAX_QUEUED = 4096  # Limit for waiting values. The recorder drops further values.
 _NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
 _INTERVAL = 1.0  # Seconds between two reads from a GPU.
 
@@ -166,11 +166,11 @@ class Recorder:
                 self._log_outside(values)
         elif self._follows_step and not step.has_trained:
             if self._before:
-                self._hold(values, *self._before)
+                self._enqueue(values, *self._before)
                 self._send(waits=False)
         elif step.window.assignment and (not step.window.assignment.is_replay or session.setup.settings.is_main_now):
             # It may validate.
-            self._hold(values, self._weight if samples is None else _Weight(samples), None)
+            self._enqueue(values, self._weight if samples is None else _Weight(samples), None)
 
     def log_backward_loss(self, loss: float, samples: float) -> None:
         """Records the loss of the window that has just ended, unless the script logs its own.
@@ -178,7 +178,7 @@ class Recorder:
         The metric has its own name, because a script may log a different `loss` later, or on only one worker.
         """
         if self._before and not self._has_own_loss:
-            self._hold([(b"backward_loss", loss)], _Weight(samples), self._before[1])
+            self._enqueue([(b"backward_loss", loss)], _Weight(samples), self._before[1])
             self._send(waits=False)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
@@ -191,21 +191,21 @@ class Recorder:
         if self._weight.samples:
             self._weight.samples = tokens
 
-    def end_window(self, step: Step, is_void: bool) -> None:
+    def end_window(self, step: Step, is_failed: bool) -> None:
         """The session has counted the window, and has not told the run yet."""
         session, window, self._before = self._session, step.window, None
         if window.assignment is None:
             return
         # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
-        if is_void:
+        if is_failed:
             self._open = [metric for metric in self._open if not math.isfinite(metric[1])]
             self._samples = self._committed_samples
         self._committed_samples = self._samples
         if step.is_aborted:
             self._open = []
             return
-        is_made = step.has_updated or is_void
-        if not is_void and not window.assignment.is_replay:
+        is_made = step.has_updated or is_failed
+        if not is_failed and not window.assignment.is_replay:
             self._before = self._weight, session.progress.updates if is_made else None
         if is_made:
             self._close(session.progress.updates)
@@ -232,13 +232,13 @@ class Recorder:
         for metric in values:
             before, weight = self._logged_outside.get(metric[0], (0.0, 0.0))
             weight = self._samples - before or weight  # The batches of one validation weigh the same.
-            self._hold([metric], _Weight(weight), self._session.progress.updates)
-            if len(self._logged_outside) < _MAX_HELD:
+            self._enqueue([metric], _Weight(weight), self._session.progress.updates)
+            if len(self._logged_outside) < _MAX_QUEUED:
                 self._logged_outside[metric[0]] = self._samples, weight
         self._send(waits=True)
 
-    def _hold(self, values: Values, weight: _Weight, step: int | None) -> None:
-        if len(self._ready if step is not None else self._open) >= _MAX_HELD:
+    def _enqueue(self, values: Values, weight: _Weight, step: int | None) -> None:
+        if len(self._ready if step is not None else self._open) >= _MAX_QUEUED:
             return
         if step is None:
             self._open += [(name, value, weight) for name, value in values]
@@ -246,7 +246,7 @@ class Recorder:
             self._ready += [(name, step, value, weight.samples or _NO_SAMPLES) for name, value in values]
 
     def _close(self, step: int) -> None:
-        if len(self._ready) < _MAX_HELD:
+        if len(self._ready) < _MAX_QUEUED:
             self._ready += [(name, step, value, weight.samples) for name, value, weight in self._open]
         self._open = []
 
@@ -261,7 +261,7 @@ class Recorder:
             self._due, waits = now + _INTERVAL, True
             self._describe()
         ready = self._ready
-        if waits or len(ready) >= _MAX_HELD // 2 or all(isinstance(metric[2], float) for metric in ready):
+        if waits or len(ready) >= _MAX_QUEUED // 2 or all(isinstance(metric[2], float) for metric in ready):
             self._ready = []
             for name, step, value, weight in ready:
                 if weight or math.isfinite(value):  # A dummy's batch does not count, whatever its loss is.

@@ -64,12 +64,12 @@ class UpdateGuard:
             session.scheduler_watch.on_step(scheduler, arguments)
             session.counters.on_scheduler()
 
-        return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), before_step)
+        return Schedule(scheduler, self._suppresses_schedulers, lambda: bool(session.step), before_step)
 
     def guard_scaler(self, scaler: torch.amp.GradScaler) -> None:
         """Wraps `scaler.update`.
 
-        A held call keeps the loss scale, but still clears the scaler's record of unscaled optimizers.
+        A suppressed call keeps the loss scale, but still clears the scaler's record of unscaled optimizers.
         """
         original: Callable[..., None] = type(scaler).update
 
@@ -202,7 +202,7 @@ class UpdateGuard:
             return step.may_commit
         return self._session.has_committed  # The optimizer has ended the window that the call belongs to.
 
-    def _holds_schedulers(self) -> bool:
+    def _suppresses_schedulers(self) -> bool:
         session = self._session
         if session.step is None:
             # The replica has passed the end of this epoch, or will not reach it.

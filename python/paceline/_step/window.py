@@ -23,8 +23,8 @@ class Kind(enum.Enum):
     STEP = enum.auto()  # This worker's part of a step, which may be empty.
     WHOLE_REPEAT = enum.auto()  # The repeat of a step in which only some workers have skipped their parts.
     EXTRA = enum.auto()  # An additional update, with samples that a lost worker has left.
-    READING = enum.auto()  # An audit's task, inside a step in which this worker has no part.
-    DRY_READING = enum.auto()  # A dry run for an audit's task, outside the steps.
+    AUDIT_PASS = enum.auto()  # An audit's task, inside a step in which this worker has no part.
+    DRY_AUDIT_PASS = enum.auto()  # A dry run for an audit's task, outside the steps.
     CALIBRATION = enum.auto()  # A dry run that runs like a real window, and measures only its time.
     SCHEDULER_CHECK = enum.auto()  # A dummy that shows whether the script calls its scheduler in each step.
     DUMMY = enum.auto()  # Batches for a script that expects some, although the run has no samples for it.
@@ -32,24 +32,24 @@ class Kind(enum.Enum):
 
 
 class Traits(NamedTuple):
-    """What a kind of window does, unless its step is void."""
+    """What a kind of window does, unless its step has failed."""
 
     assigned: bool  # It has an `assignment`, and takes part in the exchange if its step has one.
     trains: bool  # Its samples go into the model.
     commits: bool  # It ends its step, and the optimizer may update. All other windows roll back.
     counts: bool  # Its commit moves the step count and the schedulers.
     measures: bool  # It has a `task`, and sends the run a projection or a time.
-    imitates: bool  # `should_step()` says yes, although the update is held.
+    fakes_step: bool  # `should_step()` says yes, although the update is suppressed.
 
 
 # fmt: off
 _TRAITS = {
-    #                            assigned  trains  commits  counts  measures  imitates
+    #                            assigned  trains  commits  counts  measures  fakes_step
     Kind.STEP:            Traits(True,     True,   True,    True,   False,    False),
     Kind.WHOLE_REPEAT:    Traits(True,     True,   True,    True,   False,    False),
     Kind.EXTRA:           Traits(True,     True,   True,    False,  False,    False),
-    Kind.READING:         Traits(True,     False,  True,    True,   True,     False),
-    Kind.DRY_READING:     Traits(False,    False,  False,   False,  True,     True),
+    Kind.AUDIT_PASS:      Traits(True,     False,  True,    True,   True,     False),
+    Kind.DRY_AUDIT_PASS:  Traits(False,    False,  False,   False,  True,     True),
     Kind.CALIBRATION:     Traits(False,    False,  False,   False,  True,     True),
     Kind.SCHEDULER_CHECK: Traits(False,    False,  False,   False,  False,    True),
     Kind.DUMMY:           Traits(False,    False,  False,   False,  False,    False),
@@ -62,8 +62,8 @@ class Start(enum.Enum):
     """The state of a step before its first iteration."""
 
     REPEATABLE = enum.auto()  # It can abort until its first update.
-    PINNED = enum.auto()  # It cannot abort.
-    VOID = enum.auto()  # It cannot abort, and an exchange has failed already.
+    IRREVERSIBLE = enum.auto()  # It cannot abort.
+    FAILED = enum.auto()  # It cannot abort, and an exchange has failed already.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -88,7 +88,7 @@ class Window:
     index: int
     iterations: list[Iteration]
     assignment: Assignment | None = None
-    start: Start = Start.PINNED
+    start: Start = Start.IRREVERSIBLE
     rule: PartRule = PartRule()
     audit: Audit = Audit()
     task: AuditTask | None = None
@@ -113,7 +113,7 @@ class Window:
 
     @property
     def is_dry_run(self) -> bool:
-        return self.kind in (Kind.DRY_READING, Kind.CALIBRATION)
+        return self.kind in (Kind.DRY_AUDIT_PASS, Kind.CALIBRATION)
 
     @property
     def is_dummy(self) -> bool:

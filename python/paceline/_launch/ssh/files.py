@@ -203,7 +203,7 @@ class Files:
             name, real = folder + entry.name, os.path.realpath(entry) if entry.is_symlink() else entry.path
             if real != f"{self.root}/{name}":
                 self._targets[name] = os.path.relpath(real, self.root)
-            reason = "" if real in above else self._reason_to_stay(name, entry)
+            reason = "" if real in above else self._exclusion_reason(name, entry)
             if reason is not None:
                 self._left[name] = reason
             elif entry.is_file():
@@ -217,7 +217,7 @@ class Files:
                 if len(self.sizes) == files and len(self._left) > left:
                     self.folders[folders:] = [below for below in self.folders[folders:] if below in self._inputs]
 
-    def _reason_to_stay(self, name: str, entry: os.DirEntry[str]) -> str | None:
+    def _exclusion_reason(self, name: str, entry: os.DirEntry[str]) -> str | None:
         """Returns None if the file or folder is sent."""
         slash = "/" if os.path.isdir(entry) else ""
         rule = self._rules.check_file(name + slash)

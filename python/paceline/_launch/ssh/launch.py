@@ -22,7 +22,7 @@ from paceline._launch.ssh.fetch import RECORD, warn_of_left_files
 from paceline._launch.ssh.files import Files
 from paceline._launch.ssh.host import Host, log_in
 from paceline._launch.ssh.inputs import Inputs
-from paceline._launch.ssh.member import Ending, Member, Remains, Run
+from paceline._launch.ssh.member import Artifacts, Ending, Member, Run
 from paceline._launch.ssh.settings import VARIABLE, read_hosts
 from paceline._launch.ssh.workspace import has_main_worker, is_main_host
 from paceline._launch.training import Training
@@ -109,7 +109,7 @@ def launch(request: Request, scratch: Path) -> int:
     needed = max(request.min_machines - 1, 0)  # This machine counts as one.
     if request.min_machines > 0 and not run.has_own_worker:
         needed = max(needed, 1)
-    if is_hopeless := _waits_in_vain(first, folder, members, needed):
+    if lacks_hosts := _lacks_hosts(first, folder, members, needed):
         terminal.say(
             "too few machines are left for --min-machines"
             if request.min_machines > 1
@@ -122,14 +122,14 @@ def launch(request: Request, scratch: Path) -> int:
     try:
         code = _finish(members, _ending(folder, code), code)
     finally:  # Ctrl+C may end a long transfer.
-        if line := _closing_line(run.name, {name: member.remains for name, member in zip(names, members)}):
+        if line := _closing_line(run.name, {name: member.artifacts for name, member in zip(names, members)}):
             terminal.say(line)
         for host, member in zip(hosts, members):
             warn_of_left_files(host, member.unfetched)
-    return 4 if is_hopeless else code
+    return 4 if lacks_hosts else code
 
 
-def _closing_line(run: str, hosts: dict[str, Remains]) -> str:
+def _closing_line(run: str, hosts: dict[str, Artifacts]) -> str:
     """Says where the hosts' files are. The run's summary leaves one line for that, however many hosts there are."""
     texts = [f"{name}: {text}" for name, host in hosts.items() for text in host.fetched]
     kept = []
@@ -187,7 +187,7 @@ def _start(request: Request, hosts: int, invitation: Path) -> subprocess.Popen[b
     return first
 
 
-def _waits_in_vain(first: subprocess.Popen[bytes], folder: Path, members: list[Member], needed: int) -> bool:
+def _lacks_hosts(first: subprocess.Popen[bytes], folder: Path, members: list[Member], needed: int) -> bool:
     """Returns True as soon as fewer than `needed` hosts can come, and False once the run has begun to train."""
     while needed > 0 and not _has_ended(first, 0.5):
         may_join = [member for member in members if not member.never_joins()]

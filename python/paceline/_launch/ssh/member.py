@@ -25,7 +25,7 @@ _NO_HUB = re.compile(
     r"n't connect to 'http|n't reach .{1,200}Hub|gated "
     r"(repo|dataset)|LocalEntryNotFound|RepositoryNotFound|OfflineMode"
 )
-_MAX_DENIALS = 3  # fail2ban's default bans after five.
+_MAX_FAILED_LOGINS = 3  # fail2ban's default bans after five.
 _RETRY_SECONDS = 3
 _REFUSED = "5"  # Exit code.
 
@@ -61,7 +61,7 @@ class Ending:
 
 
 @dataclasses.dataclass
-class Remains:
+class Artifacts:
     """The files that a run has left on one host, or that `Member.finish` has fetched from it."""
 
     path: str = ""  # The host's workspace.
@@ -84,11 +84,11 @@ class Member:
         # The same if it has had the main worker. It is 4 until the files are downloaded.
         self.script_code: int | None = None
         self.unfetched: list[str] = []  # Folders there with files of the main script that are not downloaded yet.
-        self.remains = Remains()
+        self.artifacts = Artifacts()
         self._has_joined = False
         self._awaits_script = False  # Whether `finish` waits for the main script there.
         self._has_failed = False  # Whether its last `paceline join` has failed.
-        self._denials = 0  # Failed logins in a row.
+        self._failed_logins = 0  # Since the last successful login.
         self._outage: type[Exception] | None = None  # Kind of the last failure to connect, until the host is back.
         self._starting = threading.Lock()  # No host joins after `finish` has looked.
         self._following = threading.Lock()
@@ -167,8 +167,8 @@ class Member:
                     terminal.say(f"{name} does not train: {error}")
                     return
                 if isinstance(error, Refused) and UNKNOWN_NAME not in str(error):
-                    self._denials += 1
-                if self._denials == _MAX_DENIALS:
+                    self._failed_logins += 1
+                if self._failed_logins == _MAX_FAILED_LOGINS:
                     self._host.say(f"{error}. Paceline stops trying, so that the host does not ban you")
                     return
                 if self._outage not in (type(error), Refused):
@@ -193,7 +193,7 @@ class Member:
         # The run may have ended there while this machine slept.
         if not is_running and not (is_ours and (workspace.outcome()[0] == "0" or workspace.has_ended_the_run())):
             self._set_up(workspace)
-        self._denials = 0
+        self._failed_logins = 0
         if not self._follow(workspace):
             return  # The token has expired on its way. The next connection brings the new one.
         # A machine that shuts down ends its processes before its connections.
@@ -310,7 +310,7 @@ class Member:
         try:
             if not ending.is_complete:
                 workspace.await_end(must_end=False)
-                if not (self.is_running and workspace.knows_the_end()):  # A host that was cut off may train on.
+                if not (self.is_running and workspace.has_seen_end()):  # A host that was cut off may train on.
                     return
                 self._say_for_host("waiting for the main script to end. Ctrl+C now kills it")
             self._follow(workspace)
@@ -335,16 +335,16 @@ class Member:
             self._follow(workspace)
         if ending.has_model:
             workspace.drop_spare_model()
-        self.remains.path, self.remains.downloads = workspace.path, workspace.keep_downloads(self._run.files)
+        self.artifacts.path, self.artifacts.downloads = workspace.path, workspace.keep_downloads(self._run.files)
         if ending.fetches_beside and self._run.name in workspace.results():
             self.unfetched = workspace.places()
-            fetch_from(self._host, workspace, ending.fetches_beside, self.remains.fetched.append)
+            fetch_from(self._host, workspace, ending.fetches_beside, self.artifacts.fetched.append)
         elif is_main:
             warn_of_unknown_files(self._host, workspace, ending.is_complete)
         self.unfetched = []
         if is_main:
             self.script_code = _exit_code(workspace.outcome()[0])
-        self.remains.results = workspace.results()
+        self.artifacts.results = workspace.results()
         workspace.prune_cache()
 
 

@@ -141,7 +141,7 @@ class Workspace:
     def has_main_worker(self) -> bool:
         return has_main_worker(self._call("print_map")[:_MAX_MAP_LETTERS])
 
-    def knows_the_end(self) -> bool:
+    def has_seen_end(self) -> bool:
         """Says whether the host has heard that the run is over. It may still wait for the main script."""
         return bool(re.search(r'"has_ended": ?true', self._call("print_map")))
 

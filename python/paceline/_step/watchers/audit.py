@@ -1,6 +1,6 @@
-"""Computes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them.
+"""Computes this worker's audit passes. paceline/lockstep/audit plans and judges them.
 
-An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. A reading is the
+An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. An audit pass is the
 forward and backward pass over one part, or over the whole. The worker sends only a small projection of its gradient.
 """
 
@@ -19,7 +19,7 @@ import torch
 from paceline import _compat, _patches
 from paceline._base.backend import Backend, Projection, ProjectionEntry
 from paceline._data.division import Iteration
-from paceline._data.draws import SEED, Draws, call_alike
+from paceline._data.draws import SEED, Draws, call_seeded
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.reader import Reader, repeatable
 from paceline._state.replica import Replica
@@ -41,7 +41,7 @@ _MAX_ENTRIES = 16  # The limit of `protocol::Projection`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
 
 
-class _Reading:
+class _AuditPass:
     """Projects what one window would send in each of its exchanges."""
 
     def __init__(
@@ -124,10 +124,10 @@ class _Reading:
 
 
 class Auditor(Watcher):
-    """Answers the task of each window that has one: a reading with a `Projection`, and a calibration with its time.
+    """Answers a window's task: an audit pass with a `Projection`, and a calibration with its time.
 
-    A reading runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws have
-    fixed values, and its batch norms treat each sample by itself. In a script's own loop, it has the weights with
+    An audit pass runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws
+    have fixed values, and its batch norms treat each sample by itself. In a script's own loop, it has the weights with
     which the audit began.
     """
 
@@ -146,7 +146,7 @@ class Auditor(Watcher):
         self._began: float | None = None  # `GradientAverager.work_time` at the start of the open task.
         self._stash: WeightStash | None = None
         self._reader: Reader | None = None
-        self._reading: _Reading | None = None
+        self._pass: _AuditPass | None = None
         self._updated: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
         self._iteration = contextlib.ExitStack()
 
@@ -157,16 +157,16 @@ class Auditor(Watcher):
         self._audit, self._stash, self._reader = 0, None, None
 
     def read(self, one: Iteration) -> object:
-        batch = self._read_alike(one)
+        batch = self._read_seeded(one)
         if self._stash:
             self._stash.follow(batch)
         return batch
 
-    def _read_alike(self, one: Iteration) -> object:
-        """Gives a sample the same augmentation in each reading."""
+    def _read_seeded(self, one: Iteration) -> object:
+        """Gives a sample the same augmentation in each pass."""
         with Generators().preserved():
             if stream := self._setup.stream:
-                return call_alike(stream.read, one.indices)
+                return call_seeded(stream.read, one.indices)
             assert self._setup.loader is not None
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
             began = time.perf_counter()
@@ -183,23 +183,23 @@ class Auditor(Watcher):
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         self._iteration.close()
-        self._begin_reading(step)
+        self._begin_pass(step)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         window, stack = step.window, self._iteration
-        self._begin_reading(step)
+        self._begin_pass(step)
         is_idle = window.assignment and not window.assignment.parts and not window.assignment.is_replay
-        if is_idle or self._reading:
+        if is_idle or self._pass:
             stack.enter_context(_compat.without_compiling())
             stack.enter_context(rounding.without_tuning())
         if window.is_dry_run and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(self._replica.model.layers()))
-        if reading := self._reading:
-            stack.enter_context(self._without_noise(reading, one))
-            stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
-            if one.weight and self._cursor.slices_batches:  # A whole micro-batch has the same shapes in each reading.
-                stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.note_shapes))
-            if stash := reading.stash:
+        if audit_pass := self._pass:
+            stack.enter_context(self._without_noise(audit_pass, one))
+            stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(audit_pass.on_forward))
+            if one.weight and self._cursor.slices_batches:  # A whole micro-batch has the same shapes in each pass.
+                stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(audit_pass.note_shapes))
+            if stash := audit_pass.stash:
                 stack.enter_context(stash.in_forward_passes(round(self._setup.division.samples_of(one))))
             if window.task and window.task.dither:  # What the script computes from the true weights must stay exact.
                 stack.enter_context(
@@ -207,18 +207,18 @@ class Auditor(Watcher):
                 )
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
-        if self._reading:
-            self._reading.before_backward(roots)
+        if self._pass:
+            self._pass.before_backward(roots)
 
     def before_update(self, step: Step) -> None:
-        if self._reading:
-            self._reading.before_update()
-            self._reading.is_updating = step.window.assignment is not None and step.has_trained
+        if self._pass:
+            self._pass.before_update()
+            self._pass.is_updating = step.window.assignment is not None and step.has_trained
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
-        """The reading ends with the last update, because the script may then validate or sample."""
-        if self._reading:
-            self._reading.is_updating = False
+        """The pass ends with the last update, because the script may then validate or sample."""
+        if self._pass:
+            self._pass.is_updating = False
         if self._stash:
             self._stash.is_updating = False
         self._updated.add(optimizer)
@@ -237,7 +237,7 @@ class Auditor(Watcher):
     def end_window(self, step: Step) -> None:
         self._send(step)
 
-    def _begin_reading(self, step: Step) -> None:
+    def _begin_pass(self, step: Step) -> None:
         window = step.window
         if step.has_trained or self._began is not None:
             return
@@ -246,42 +246,42 @@ class Auditor(Watcher):
             self._stash.rewind()
         if window.traits.measures:
             if window.kind is not Kind.CALIBRATION:
-                self._reading = _Reading(
+                self._pass = _AuditPass(
                     self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations
                 )
-                self._gradients.on_backward = self._reading.after_backward
+                self._gradients.on_backward = self._pass.after_backward
             self._began = self._gradients.work_time()
 
     def _close_window(self) -> None:
         self._iteration.close()
-        self._reading, self._began, self._updated = None, None, set()
+        self._pass, self._began, self._updated = None, None, set()
         self._gradients.on_backward = None
 
     def _send(self, step: Step) -> None:
-        window, reading, began = step.window, self._reading, self._began
+        window, audit_pass, began = step.window, self._pass, self._began
         self._close_window()
         if began is None or window.task is None:
             return
-        seconds = self._gradients.work_time() - began - (reading.projection_seconds if reading else 0.0)
+        seconds = self._gradients.work_time() - began - (audit_pass.projection_seconds if audit_pass else 0.0)
         nanoseconds = round(1e9 * seconds)
         assert self._backend.replicates
-        if reading:
-            result = reading.result
+        if audit_pass:
+            result = audit_pass.result
             result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
             self._backend.send_projection(result)
         else:
             self._backend.send_calibrated(window.task.number, nanoseconds)
-        step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
+        step.has_diverged = bool(audit_pass and audit_pass.stash and audit_pass.stash.has_caught_write)
         if window.is_dry_run:
             self._cursor.audits.end_dry_run()
 
     @contextlib.contextmanager
-    def _without_noise(self, reading: _Reading, one: Iteration) -> Iterator[None]:
-        result, trained = reading.result, [model for model in self._replica.model.modules if model.training]
+    def _without_noise(self, audit_pass: _AuditPass, one: Iteration) -> Iterator[None]:
+        result, trained = audit_pass.result, [model for model in self._replica.model.modules if model.training]
 
         def is_paused() -> bool:
             """A real update and an evaluation get real random numbers."""
-            return reading.is_updating or not (torch.is_grad_enabled() or all(model.training for model in trained))
+            return audit_pass.is_updating or not (torch.is_grad_enabled() or all(model.training for model in trained))
 
         def batch_norm(
             original: Callable[..., torch.Tensor],

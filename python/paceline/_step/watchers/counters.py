@@ -1,13 +1,13 @@
 """Notices when a worker's loop runs more or fewer iterations than the script would run alone.
 
 For example, a script sets its learning rate from its own `step += 1`. If the run repeats a step, that counter is one
-too high from then on. Paceline cannot see the variable, and does not guess whether it exists. Each `Shift` makes the
-result unchecked, unless the script has declared `depends_on_iteration_count=False`.
+too high from then on. Paceline cannot see the variable, and does not guess whether it exists. Each `Mismatch` makes
+the result unchecked, unless the script has declared `depends_on_iteration_count=False`.
 
-- `shifts.py` records the shifts.
-- `dependencies.py` finds parts of the script that a shift does change, such as averaged weights.
-- `private_state.py` finds state that a shift may change, such as that of an optimizer's wrapper.
-- This file passes the events on to these three, and reports the findings.
+- `mismatches.py` records each mismatch between the two numbers of iterations.
+- `dependencies.py` finds parts of the script that a mismatch does change, such as averaged weights.
+- `private_state.py` finds state that a mismatch may change, such as that of an optimizer's wrapper.
+- This file passes the events on to these three, and reports the diagnostics.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.dependencies import Dependencies
 from paceline._step.watchers.private_state import PrivateState
-from paceline._step.watchers.shifts import Shift, Shifts
+from paceline._step.watchers.mismatches import Mismatch, MismatchTracker
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
 
@@ -50,20 +50,20 @@ def _policy_warning(setup: Setup) -> str:
 
 
 class CounterWatch(Watcher):
-    """Reports how shifts affect the run's verdict.
+    """Reports how a wrong number of iterations affects the run's verdict.
 
-    - If a worker trains after a shift, the result is unchecked, unless the script has declared
+    - If a worker trains after a mismatch, the result is unchecked, unless the script has declared
       `depends_on_iteration_count=False`.
-    - If the script has a `Dependency`, the run waits for late workers to avoid shifts. Under `--exact`, it also waits
-      for each script without that declaration.
-    - If a script has a `Dependency` and one of its shifts happens anyway, the result differs.
-    - If a script has `PrivateState` and a shift happens, the result is unchecked.
+    - If the script has a `Dependency`, the run waits for late workers to avoid mismatches. Under `--exact`, it also
+      waits for each script without that declaration.
+    - If a script has a `Dependency` and one of its mismatches happens anyway, the result differs.
+    - If a script has `PrivateState` and a mismatch happens, the result is unchecked.
     - If a script leaves its loop in an aborted step, the result differs.
     - If the main script leaves its loop after it was idle for the epoch, the result is unchecked.
 
     Under a policy, only the first rule applies.
 
-    These findings take effect at no agreed step, because the workers may notice them at different times.
+    These diagnostics take effect at no agreed step, because the workers may notice them at different times.
     """
 
     def __init__(
@@ -75,7 +75,8 @@ class CounterWatch(Watcher):
         self._backend = backend
         self._own_count = replica.progress.step  # The first step, plus this worker's parts since.
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
-        self._shifts: Shifts = Shifts(setup, cursor, replica.progress.step, earlier._shifts if earlier else None)
+        earlier_tracker = earlier._tracker if earlier else None
+        self._tracker: MismatchTracker = MismatchTracker(setup, cursor, replica.progress.step, earlier_tracker)
         self._dependencies = Dependencies(setup, replica, cursor)
         self._private = PrivateState(setup, replica)
         self._step: Step | None = None
@@ -88,7 +89,7 @@ class CounterWatch(Watcher):
     @property
     def steps_made(self) -> int:
         """Number of steps in which this script has taken part, in all its trainings."""
-        return self._shifts.steps_made
+        return self._tracker.steps_made
 
     # ---- the script ----
 
@@ -119,23 +120,23 @@ class CounterWatch(Watcher):
         self._dependencies.end_iteration(step)
 
     def end_window(self, step: Step) -> None:
-        """The finding must reach the run before the step does, because the run may end with it."""
+        """The diagnostic must reach the run before the step does, because the run may end with it."""
         window = step.window
         self._private.compare_weights()
         if window.is_dry_run:
             if self._setup.has_own_loop:
-                self._shifts.count_dry_run(window)
+                self._tracker.count_dry_run(window)
             return
         if window.traits.assigned:
             self._note_position(window.step)
-        self._shifts.count_window(window)
+        self._tracker.count_window(window)
         # An audit uses the main worker's gradient as its reference, so that gradient counts too.
         if window.trains or (window.traits.measures and self._setup.settings.is_main_now):
             self._note_contribution()
 
     def after_window(self, step: Step) -> None:
         self._step = None
-        self._shifts.count_outcome(step)
+        self._tracker.count_outcome(step)
         self._dependencies.after_window(step)
         if step.window.traits.assigned:
             self._report_dependencies()
@@ -144,12 +145,12 @@ class CounterWatch(Watcher):
         """`left` is the step in which the script has left its loop early. That decision holds for all workers."""
         if left and left.window.counts:
             self._note_contribution()
-        if not self._shifts.dry_runs and not left:
+        if not self._tracker.dry_runs and not left:
             self._note_position(self._replica.progress.step)
         self._step = None
         self._dependencies.end_loop()
-        cause = self._shifts.first_of(Shift.SKIP, *Shift)
-        # The search is slow, and under a policy nobody gets its findings.
+        cause = self._tracker.first_of(Mismatch.SKIP, *Mismatch)
+        # The search is slow, and under a policy nobody gets its diagnostics.
         if cause and not self._setup.settings.policy:
             self._check_private_state(cause)
 
@@ -168,7 +169,7 @@ class CounterWatch(Watcher):
 
     def end_training(self, left: Step | None = None) -> None:
         self.end_loop(left)
-        if self._shifts.seen:
+        if self._tracker.seen:
             self._report_dependencies()
 
     # ---- private ----
@@ -201,29 +202,29 @@ class CounterWatch(Watcher):
             self._report(Effect.UNCHECKED, "late_stop", text)
 
     def _note_contribution(self) -> None:
-        shift = self._shifts.first
-        if not (shift and self._may_count):
+        mismatch = self._tracker.first
+        if not (mismatch and self._may_count):
             return
-        text = f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}"
+        text = f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}"
         settings = self._setup.settings
         # Under --exact, the workers can only slice each micro-batch.
         can_slice = self._setup.checked_batch > 0
-        if shift is Shift.MICRO_BATCHES and can_slice and not (settings.policy or settings.merge):
+        if mismatch is Mismatch.MICRO_BATCHES and can_slice and not (settings.policy or settings.merge):
             text += ". With --exact, each worker runs all iterations"
         self._report_count(text)
 
     def _note_position(self, step: int) -> None:
-        was_idle = self._shifts.move_to(step)
+        was_idle = self._tracker.move_to(step)
         if (was_idle or self._setup.settings.policy) and self._setup.settings.is_main_now:
             self._note_contribution()  # Its count decides what the script saves, and when it stops.
 
-    def _check_private_state(self, cause: Shift) -> None:
-        for kind, text in self._private.signs(cause):
-            self._report(Effect.UNCHECKED, kind, f"{self._shifts.text(cause)}, and {text}")
+    def _check_private_state(self, cause: Mismatch) -> None:
+        for kind, text in self._private.diagnostics(cause):
+            self._report(Effect.UNCHECKED, kind, f"{self._tracker.text(cause)}, and {text}")
 
     def _report_dependencies(self) -> None:
-        for finding in self._dependencies.findings(self._shifts):
-            self._report(*finding)
+        for diagnostic in self._dependencies.diagnostics(self._tracker):
+            self._report(*diagnostic)
 
 
 class SkipWatch(Watcher):

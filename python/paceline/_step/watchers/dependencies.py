@@ -1,4 +1,4 @@
-"""Finds the parts of a script whose result a `Shift` would change. The constants below list them."""
+"""Finds the parts of a script whose result a `Mismatch` would change. The constants below list them."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from paceline._state.replica import Replica
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.shifts import Shift, Shifts
+from paceline._step.watchers.mismatches import Mismatch, MismatchTracker
 
 
 class Dependency(NamedTuple):
-    """A part of the script whose result changes with these shifts, even if the script keeps no count."""
+    """A part of the script whose result changes with these mismatches, even if the script keeps no count."""
 
     kind: str
     text: str
-    shifts: tuple[Shift, ...] = tuple(Shift)
+    mismatches: tuple[Mismatch, ...] = tuple(Mismatch)
 
 
 _ASK = "under `if paceline.should_step():`"
@@ -29,18 +29,18 @@ _SETTINGS = Dependency(
     "own_schedule", "the script sets its optimizer by its own counter. Use paceline.steps() before optimizer.step()"
 )
 _SCHEDULER = Dependency(
-    "scheduler_in_window", f"the scheduler steps for each micro-batch. Call it {_ASK}", (Shift.MICRO_BATCHES,)
+    "scheduler_in_window", f"the scheduler steps for each micro-batch. Call it {_ASK}", (Mismatch.MICRO_BATCHES,)
 )
 _WEIGHTS = Dependency("own_update", f"the script changes its weights by itself. Do that {_ASK}")
 _GRADIENTS = Dependency(
-    "kept_gradients", "the script keeps its gradients. Call zero_grad() in each step", (Shift.REPEAT, Shift.SKIP)
+    "kept_gradients", "the script keeps its gradients. Call zero_grad() in each step", (Mismatch.REPEAT, Mismatch.SKIP)
 )
 _AVERAGE_OF_ITERATIONS = Dependency(
     "averaged_weights",
     f"the script averages its weights. Call paceline.register_average(ema), and update it on all workers {_ASK}",
 )
-_AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.REPEAT, Shift.EXTRA))
-_UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.SKIP,))
+_AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(mismatches=(Mismatch.REPEAT, Mismatch.EXTRA))
+_UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(mismatches=(Mismatch.SKIP,))
 
 
 class _Asked(enum.Enum):
@@ -122,21 +122,21 @@ class Dependencies:
     def end_loop(self) -> None:
         self.weights = []
 
-    def findings(self, shifts: Shifts) -> Iterator[tuple[Effect, str, str]]:
+    def diagnostics(self, tracker: MismatchTracker) -> Iterator[tuple[Effect, str, str]]:
         """Yields the arguments for `Backend.report`.
 
-        For an unregistered average, it first adds the dry runs to `shifts` as a skip.
+        For an unregistered average, it first adds the dry runs to `tracker` as a skip.
         """
         averages, setup = self._replica.averages, self._setup
-        if shifts.has_made_dry_run and averages.has_unregistered and setup.settings.is_main_now:
-            shifts.seen.add(Shift.SKIP)  # The average lacks the weights of those steps.
-        if averages.has_unregistered or (averages.is_stale and Shift.SKIP in shifts.seen):
+        if tracker.has_made_dry_run and averages.has_unregistered and setup.settings.is_main_now:
+            tracker.seen.add(Mismatch.SKIP)  # The average lacks the weights of those steps.
+        if averages.has_unregistered or (averages.is_stale and Mismatch.SKIP in tracker.seen):
             self._found.add(_UNSHARED_AVERAGE)
         for kind, text, causes in self._found | self._suspected():
-            if causes != (Shift.MICRO_BATCHES,):
+            if causes != (Mismatch.MICRO_BATCHES,):
                 yield Effect.WAITS, kind, f"the run waits for late workers, because {text}"
-            if cause := shifts.first_of(*causes):
-                yield Effect.DIFFERENCE, kind, f"{shifts.text(cause)}, and {text}"
+            if cause := tracker.first_of(*causes):
+                yield Effect.DIFFERENCE, kind, f"{tracker.text(cause)}, and {text}"
 
     def _suspected(self) -> set[Dependency]:
         """If the run cannot see when an average is updated, only a call of `should_step` clears the script."""

@@ -78,7 +78,7 @@ class LossWeigher(Watcher):
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1
         # This window's iterations, their samples and terms, and `_is_weighed`.
         self._seen: list[tuple[Iteration, int, list[_Mean], bool]] = []
-        self._weights: list[torch.Tensor] = []  # Weights of this window's cut iterations.
+        self._weights: list[torch.Tensor] = []  # Weights of this window's sub-batches.
         self._windows = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
         self._has_terms = False  # Whether the last iteration has had a cross entropy.
@@ -222,7 +222,7 @@ class LossWeigher(Watcher):
         mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
         weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
         if division.accumulation == 1 and len(step.window.iterations) > 1 and one.ends_batch is None:
-            self._weights.append(weight)  # An adapter adds up these cut iterations by their samples.
+            self._weights.append(weight)  # An adapter adds up these sub-batches by their samples.
             step.weigh(torch.stack(self._weights).sum())
             return False
         step.weigh(weight)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 
 from paceline._base.backend import Backend, Effect
-from paceline._base.saving import Board
+from paceline._base.saving import StatusBoard
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
@@ -23,7 +23,7 @@ class MissedSaves(Watcher):
     A framework tells the run in which steps it saves, and the run waits there.
     """
 
-    def __init__(self, backend: Backend, board: Board) -> None:
+    def __init__(self, backend: Backend, board: StatusBoard) -> None:
         self._report, self._board = functools.cache(backend.report), board
         self._has_saved = self._has_gap = False
         self._next_step: int | None = None

@@ -1,4 +1,4 @@
-"""Finds state outside the replica. It follows one worker's iterations, so a `Shift` may change it."""
+"""Finds state outside the replica. It follows one worker's iterations, so a `Mismatch` may change it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import torch
 from paceline._state import instances
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
-from paceline._step.watchers.shifts import Shift
+from paceline._step.watchers.mismatches import Mismatch
 from paceline._step.window import Window
 
 
@@ -44,12 +44,12 @@ class PrivateState:
                 self._differs[old.device] = differs | self._differs.get(old.device, False)
         self._expected = []
 
-    def signs(self, cause: Shift) -> Iterator[tuple[str, str]]:
-        """Yields the kind and the text of each finding.
+    def diagnostics(self, cause: Mismatch) -> Iterator[tuple[str, str]]:
+        """Yields the kind and the text of each diagnostic.
 
         A copy that stays the same, such as a teacher, does no harm.
         """
-        replica, has_skipped = self._replica, cause is Shift.SKIP
+        replica, has_skipped = self._replica, cause is Mismatch.SKIP
         may_hold_weights = replica.averages.may_hold_weights
         # They may have missed each update.
         holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []
@@ -60,7 +60,7 @@ class PrivateState:
                 "If they are an average, call paceline.register_average(ema)"
             )
             yield "averaged_weights", text
-        if cause is Shift.MICRO_BATCHES:
+        if cause is Mismatch.MICRO_BATCHES:
             return
         hides_weights = any(
             may_hold_weights(one, ignored=("state", "param_groups")) for one in replica.unknown_optimizers

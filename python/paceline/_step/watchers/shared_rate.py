@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from paceline._base.backend import Backend, report_unchecked
 from paceline._state.replica import Replica
-from paceline._step.gradients import GradientAverager, ScheduleBallot
+from paceline._step.gradients import GradientAverager, ScheduleVote
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.counters import CounterWatch
@@ -26,9 +26,8 @@ class SharedRate(Watcher):
     All workers therefore apply the rate of the script that has made the most steps. In a tie, the main script wins.
     The run cannot know why two rates differ, so a worker that applies another rate than its own says so.
 
-    The ballot has room for one number, which is the rate of the first parameter group. Other groups keep their ratio
-    to it. A script with a scheduler does not vote here: the replica has its schedule, and `SchedulerWatch` needs the
-    ballot.
+    A `ScheduleVote` has one value: the rate of the first parameter group. Other groups keep their ratio to it. A
+    script with a scheduler does not vote here: the replica has its schedule, and `SchedulerWatch` needs that value.
     """
 
     def __init__(
@@ -46,7 +45,7 @@ class SharedRate(Watcher):
         self._voted = self._own_rate() if self._may_vote else None
         if self._voted is not None:
             priority = self._counters.steps_made + (1.5 if self._setup.settings.is_main_now else 1)
-            self._gradients.ballot = ScheduleBallot(priority, self._voted)
+            self._gradients.schedule_vote = ScheduleVote(priority, self._voted)
 
     def before_update(self, step: Step) -> None:
         if self._voted is not None and self._voted != self._own_rate():
@@ -55,16 +54,16 @@ class SharedRate(Watcher):
 
     def rate_for(self, own: Any) -> Any:
         """Returns the rate that the present update applies to a group with the rate `own`."""
-        tallied = self._gradients.tallied
-        if self._voted is None or not tallied.priority or tallied.value == self._voted:
+        winner = self._gradients.schedule_tally
+        if self._voted is None or not winner.priority or winner.value == self._voted:
             return own
         self._report(
             "the workers have set different learning rates, so all apply the rate of the script that has made the "
             "most steps. Compute the rate from paceline.steps(), and change it on all workers"
         )
         if own == self._voted:
-            return tallied.value
-        return own * tallied.value / self._voted if self._voted else own
+            return winner.value
+        return own * winner.value / self._voted if self._voted else own
 
     def _own_rate(self) -> float | None:
         """Returns None for a tensor, because reading it would wait for the device."""

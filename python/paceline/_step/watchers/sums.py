@@ -24,7 +24,7 @@ from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
-from paceline._step.gradients import GradientAverager, ScheduleBallot
+from paceline._step.gradients import GradientAverager, ScheduleVote
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
 from paceline._step.watchers.watcher import Watcher
@@ -33,7 +33,7 @@ from paceline._step.window import Window
 _FIRST_LINES = 30  # Epochs that get a line, however short they are.
 _LINE_INTERVAL = 5.0  # Minimum seconds between two later lines.
 _TOLERANCE = 1e-3  # Relative difference between two validations that different devices explain.
-_MAX_BALLOT = 2.0**36  # Replaces larger values and NaN, because a vote must be finite.
+_MAX_VOTE = 2.0**36  # Replaces larger values and NaN, because a vote must be finite.
 
 _thread = threading.local()  # Its `gradients` are set during a window.
 
@@ -62,7 +62,7 @@ class LossReport(Watcher):
         self._session = session
         self._loss = StepLoss()
         self._ended: tuple[int, int] | None = None  # The last training and epoch that have got a line.
-        self._held = ""  # The newest line, if it has come too soon after the one before.
+        self._pending_line = ""  # The newest line, if it has come too soon after the one before.
         self._lines = 0
         self._printed_at = 0.0
 
@@ -96,7 +96,7 @@ class LossReport(Watcher):
     def after_window(self, step: Step) -> None:
         _thread.gradients = None
         window, setup, replica = step.window, self._session.setup, self._session.replica
-        if not (setup.order and window.assignment and step.counts) or step.is_void:
+        if not (setup.order and window.assignment and step.counts) or step.is_failed:
             return
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
@@ -129,7 +129,7 @@ class LossReport(Watcher):
         if loss.has_several_losses:
             scope += ", sum of the backward passes of a batch"
         part = f"steps 1 to {loss.steps} of " if is_early and loss.steps < session.setup.epoch_steps else ""
-        self._ended, self._held = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
+        self._ended, self._pending_line = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
             self._print()
 
@@ -158,9 +158,9 @@ class LossReport(Watcher):
         return was_idle and not session.cursor.is_behind
 
     def _print(self) -> None:
-        if self._held:
-            logger.warning("paceline: %s", self._held)
-            self._held, self._lines, self._printed_at = "", self._lines + 1, time.monotonic()
+        if self._pending_line:
+            logger.warning("paceline: %s", self._pending_line)
+            self._pending_line, self._lines, self._printed_at = "", self._lines + 1, time.monotonic()
 
 
 class SchedulerWatch(Watcher):
@@ -170,7 +170,7 @@ class SchedulerWatch(Watcher):
     the same epoch, but in another one than the script alone. The replicas then stay equal, so the drift check cannot
     notice it.
 
-    The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is
+    The sum of these values is the vote in the next step's exchange. The main worker's vote counts only if there is
     no other one. So the main worker learns whether anybody has confirmed its value.
     """
 
@@ -182,7 +182,7 @@ class SchedulerWatch(Watcher):
         self._has_shared = self._has_compared = False
         self._suspect = ""  # Name of a scheduler whose metric may cover one worker.
         self._has_followed_suspect = False  # Whether a step has come after that metric.
-        # Schedulers that are reported already. Each report has other numbers, and would be a new finding.
+        # Schedulers that are reported already. Each report has other numbers, and would be a new diagnostic.
         self._named: set[str] = set()
 
     def on_step(self, scheduler: object, arguments: Sequence[object]) -> None:
@@ -214,19 +214,19 @@ class SchedulerWatch(Watcher):
             total = sum(value for _, value in self._open)
             # Another worker's value wins over the main worker's, so the main worker can compare the two.
             priority = 1 if session.setup.settings.is_main_now else 2
-            session.gradients.ballot = ScheduleBallot(priority, total if total < _MAX_BALLOT else _MAX_BALLOT)
+            session.gradients.schedule_vote = ScheduleVote(priority, total if total < _MAX_VOTE else _MAX_VOTE)
         if self._open and assignment.mode in ("local", "pushed"):  # These steps have no votes.
             self._report_uncompared()
 
     def end_window(self, step: Step) -> None:
-        own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
-        if self._open and own.priority and tallied.priority:
-            if own.priority != tallied.priority:  # Otherwise the result may be this worker's own ballot.
+        own, winner = self._session.gradients.schedule_vote, self._session.gradients.schedule_tally
+        if self._open and own.priority and winner.priority:
+            if own.priority != winner.priority:  # Otherwise the result may be this worker's own vote.
                 self._has_compared = True
             names = " and ".join(sorted({name for name, _ in self._open}))
-            if names not in self._named and not math.isclose(own.value, tallied.value, rel_tol=_TOLERANCE):
+            if names not in self._named and not math.isclose(own.value, winner.value, rel_tol=_TOLERANCE):
                 self._named.add(names)
-                text = f"the workers have given {names} different values ({own.value:.4g} and {tallied.value:.4g})"
+                text = f"the workers have given {names} different values ({own.value:.4g} and {winner.value:.4g})"
                 report_unchecked(self._session.backend, "scheduler_value", f"{text}. {_fix()}")
         if step.counts:
             self._open = []

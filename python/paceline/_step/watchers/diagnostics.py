@@ -123,12 +123,12 @@ class CopyWatch(Watcher):
         if not self._replicates or not setup.reader:
             return
         persistence = setup.reader.persistence
-        if persistence and persistence.doubt:
-            self._report("persistent_processes", persistence.doubt)
+        if persistence and persistence.unchecked_reason:
+            self._report("persistent_processes", persistence.unchecked_reason)
 
     def end_loop(self) -> None:
         stream = self._setup.stream
-        if self._replicates and stream and not stream.begins_alike():
+        if self._replicates and stream and not stream.has_same_start():
             self._report_read_ahead(f"the stream {stream.adaptive} one step")
 
     def break_loop(self, step: Step) -> None:

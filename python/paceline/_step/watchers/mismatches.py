@@ -14,7 +14,7 @@ from paceline._step.step import Step
 from paceline._step.window import Kind, Window
 
 
-class Shift(enum.Enum):
+class Mismatch(enum.Enum):
     """A reason why a loop's number of iterations differs from that of the script alone."""
 
     REPEAT = "the run has repeated a step"
@@ -23,13 +23,13 @@ class Shift(enum.Enum):
     MICRO_BATCHES = "each worker has run only its own micro-batches"
 
 
-class Shifts:
+class MismatchTracker:
     """Compares the windows of one training with its steps."""
 
-    def __init__(self, setup: Setup, cursor: Cursor, first_step: int, earlier: Shifts | None) -> None:
-        self.seen: set[Shift] = set()
-        # The script's first shift. It outlasts a training, as a count may.
-        self.first: Shift | None = earlier.first if earlier else None
+    def __init__(self, setup: Setup, cursor: Cursor, first_step: int, earlier: MismatchTracker | None) -> None:
+        self.seen: set[Mismatch] = set()
+        # The script's first mismatch. It outlasts a training, as a count may.
+        self.first: Mismatch | None = earlier.first if earlier else None
         self.steps_made: int = earlier.steps_made if earlier else 0  # Steps in which this script has taken part.
         # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
         self.dry_runs = 0
@@ -40,13 +40,13 @@ class Shifts:
         self._calibrations = 0
         self._has_only_resumed = setup.settings.is_resumed  # Whether a resume is the only cause of skipped steps.
 
-    def first_of(self, *shifts: Shift) -> Shift | None:
+    def first_of(self, *mismatches: Mismatch) -> Mismatch | None:
         """Returns the first argument that has happened."""
-        return next((shift for shift in shifts if shift in self.seen), None)
+        return next((mismatch for mismatch in mismatches if mismatch in self.seen), None)
 
-    def text(self, shift: Shift) -> str:
-        is_resume = shift is Shift.SKIP and self._has_only_resumed
-        return "the script has started again for the resume" if is_resume else shift.value
+    def text(self, mismatch: Mismatch) -> str:
+        is_resume = mismatch is Mismatch.SKIP and self._has_only_resumed
+        return "the script has started again for the resume" if is_resume else mismatch.value
 
     def count_dry_run(self, window: Window) -> None:
         """Counts a dry run in place of a step that the worker has missed, so that the loop's number of iterations can
@@ -61,7 +61,7 @@ class Shifts:
             self._calibrations += 1
         if window.kind is Kind.CALIBRATION and (self._calibrations > 1 or self._last_mode):
             self.dry_runs = 0
-            self._add(Shift.EXTRA)
+            self._add(Mismatch.EXTRA)
         else:
             self.dry_runs += 1
 
@@ -75,9 +75,9 @@ class Shifts:
         if step == expected:
             return False
         if step < expected:
-            self._add(Shift.EXTRA if dry_runs else Shift.REPEAT)
+            self._add(Mismatch.EXTRA if dry_runs else Mismatch.REPEAT)
             return False
-        self._add(Shift.SKIP)
+        self._add(Mismatch.SKIP)
         if self._last_mode is not None or self._cursor.restores > 1:
             self._has_only_resumed = False
         return self._last_mode is not None
@@ -88,17 +88,17 @@ class Shifts:
         if window.assignment:
             self._last_mode = window.assignment.mode
         if not window.counts:
-            self._add(Shift.EXTRA)
+            self._add(Mismatch.EXTRA)
         elif setup.order and len(window.iterations) != window.accumulation(setup):
-            self._add(Shift.EXTRA if setup.division.keeps_iterations else Shift.MICRO_BATCHES)
+            self._add(Mismatch.EXTRA if setup.division.keeps_iterations else Mismatch.MICRO_BATCHES)
 
     def count_outcome(self, step: Step) -> None:
         if step.is_aborted:
-            self._add(Shift.REPEAT)
+            self._add(Mismatch.REPEAT)
         elif step.window.counts:
             self._next_step += 1
             self.steps_made += 1
 
-    def _add(self, shift: Shift) -> None:
-        self.seen.add(shift)
-        self.first = self.first or shift
+    def _add(self, mismatch: Mismatch) -> None:
+        self.seen.add(mismatch)
+        self.first = self.first or mismatch

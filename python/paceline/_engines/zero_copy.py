@@ -1,4 +1,4 @@
-"""Saves a copy of each large gradient on the CPU: the C++ worker gets a pointer to it, which we call lending.
+"""Lends each large gradient on the CPU to the C++ worker by a pointer, which avoids a copy.
 
 paceline/lockstep/exchange/gradient.h says what the worker does with the pointers.
 """
@@ -15,7 +15,7 @@ from paceline._state.tensors import SMALL, FlatModel, FlatView
 from paceline._worker import LockstepWorker
 
 
-class LendingView(FlatView):
+class ZeroCopyView(FlatView):
     """The worker's vector. It holds neither a lent gradient nor its mean, so read a mean with `values` or `store`."""
 
     def __init__(self, worker: LockstepWorker, model: FlatModel, vector: torch.Tensor) -> None:
