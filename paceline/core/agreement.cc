@@ -338,8 +338,9 @@ Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
 }
 
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
-  const bool splits_alike = own.must_split == first.must_split &&
-                            (own.min_part == own.units) == (first.min_part == first.units);
+  const bool splits_alike =
+      own.must_split == first.must_split &&
+      (own.min_part == own.global_batch) == (first.min_part == first.global_batch);
   if (!splits_alike) {
     return differs("its script asks for other split batches than the run's first one",
                    std::string(kSameScript));

@@ -271,7 +271,7 @@ struct AuditStats {
   std::uint64_t passed = 0;
   std::uint64_t failed = 0;
   std::optional<protocol::Range> shared = {};  // Shared steps since the last audit with a result.
-  std::string doubt = {};                      // Why the last audit has no result, or empty.
+  std::string warning = {};                    // Why the last audit has no result, or empty.
   double tolerance = 0;  // Largest relative error that a passed audit would have accepted.
   bool operator==(const AuditStats&) const = default;
 };
@@ -295,7 +295,7 @@ struct LockstepStats {
   // Estimated speed-up over the fastest worker alone, or null before any step. It is an upper
   // bound for the speed-up of learning if there are `differences`.
   std::optional<double> speedup = {};
-  std::uint64_t units = 0;           // Positions in a batch.
+  std::uint64_t global_batch = 0;    // Positions in a batch.
   std::uint64_t samples = 0;         // Samples in a batch, or 0 if the script does not say.
   std::uint64_t backlog = 0;         // Positions of earlier steps that are not trained yet.
   std::uint64_t repeated_steps = 0;  // Steps that the coordinator has aborted.

@@ -47,7 +47,7 @@ std::vector<Difference> unchecked_of(const LockstepStats& lockstep) {
   std::vector<Difference> all = lockstep.unchecked;
   const AuditStats& audits = lockstep.audits;
   if (!audits.shared && !lockstep.has_sliced) return all;
-  if (!audits.doubt.empty()) add_reason(all, {"slicing", audits.doubt});
+  if (!audits.warning.empty()) add_reason(all, {"slicing", audits.warning});
   if (lockstep.rule.audit_result <= Undecided)
     add_reason(all,
                {"slicing", "no audit has shown that the parts of a batch add up to the whole"});

@@ -26,7 +26,7 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
       {{.has_sliced = true}, "unchecked"},
       {{.rule = {.audit_result = Undecided}, .has_sliced = true}, "unchecked"},
       {{.audits = {.shared = protocol::Range{0, 5}}}, "unchecked"},
-      {{.rule = {.audit_result = Mean}, .audits = {.doubt = "why"}, .has_sliced = true},
+      {{.rule = {.audit_result = Mean}, .audits = {.warning = "why"}, .has_sliced = true},
        "unchecked"},
       {{.unchecked = {loop}}, "unchecked"},
       {{.differences = {draws}}, "similar"},

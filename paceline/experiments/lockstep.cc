@@ -50,9 +50,9 @@ sim::lockstep::Workload workload_of(const sim::Scenario& scenario, std::uint32_t
   workload.run.timeouts.silence = workload.run.recording.metrics_every = scenario.limit;
   workload.run.timeouts.hang = {};
 
-  workload.units = batches * run.batch_size;
+  workload.global_batch = batches * run.batch_size;
   workload.batch_cost = batches;
-  workload.steps = std::min((run.samples - 1) / workload.units + 1, protocol::kMaxSteps / 2);
+  workload.steps = std::min((run.samples - 1) / workload.global_batch + 1, protocol::kMaxSteps / 2);
   const double size = scenario.payload_scale * static_cast<double>(scenario.parameter_count);
   const auto wanted =
       static_cast<std::uint64_t>(std::min(size, has_bandwidth ? kStandInFloats : 1024));
@@ -126,7 +126,7 @@ class SourceLearner final : public sim::lockstep::Learner {
   std::string check(std::span<const float> model, const protocol::Position& position) override {
     if (options_.evaluation == nullptr) return {};
     const std::uint64_t samples = lockstep::count_of(position.trained);
-    const std::uint64_t budget = workload_.steps * workload_.units;
+    const std::uint64_t budget = workload_.steps * workload_.global_batch;
     const std::uint64_t every =
         run_.evaluation.every_samples > 0 ? run_.evaluation.every_samples : budget;
     const std::uint64_t last = evaluations_.empty() ? 0 : evaluations_.back().samples;
@@ -184,8 +184,8 @@ class SourceLearner final : public sim::lockstep::Learner {
   }
 
   core::RunStats in_samples(core::RunStats stats) const {
-    stats.samples.applied *= workload_.units;
-    stats.samples.budget *= workload_.units;
+    stats.samples.applied *= workload_.global_batch;
+    stats.samples.budget *= workload_.global_batch;
     stats.train_loss = loss_;
     return stats;
   }
@@ -266,9 +266,9 @@ Result<sim::SimResult> run_lockstep(const sim::Scenario& scenario, const Lockste
                 "give a smaller cluster, or leave lockstep out");
   }
   const std::uint32_t batches = options.source != nullptr ? scenario.run.workers : 1;
-  if (batches * scenario.run.batch_size > protocol::kMaxUnits) {
+  if (batches * scenario.run.batch_size > protocol::kMaxGlobalBatch) {
     return fail(Code::InvalidArgument,
-                cat("a step of lockstep has at most ", protocol::kMaxUnits,
+                cat("a step of lockstep has at most ", protocol::kMaxGlobalBatch,
                     " samples of all workers together"),
                 "lower train.batch_size, or leave lockstep out");
   }

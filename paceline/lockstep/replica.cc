@@ -100,12 +100,12 @@ core::Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& s
                                std::uint64_t seed) {
   const protocol::Position& position = replica.position;
   nlohmann::json backlog = nlohmann::json::array();
-  for (const protocol::Range& range : gaps(position.trained, position.step * script.units)) {
+  for (const protocol::Range& range : gaps(position.trained, position.step * script.global_batch)) {
     backlog.push_back({range.begin, range.count});
   }
   nlohmann::json start = start_of(script);
   start.update({{"epoch", position.epoch},
-                {"units", script.units},
+                {"units", script.global_batch},
                 {"backlog", std::move(backlog)},
                 {"has_optimizer", replica.has_optimizer},
                 {"is_exact", position.is_exact}});
@@ -143,10 +143,10 @@ Result<Replica> from_checkpoint(const core::Checkpoint& checkpoint,
   if (!start["epoch"].is_number_unsigned() || checkpoint.version > protocol::kMaxSteps) {
     return damaged;
   }
-  if (start["units"] != script.units) {
+  if (start["units"] != script.global_batch) {
     return fail(Code::InvalidArgument,
-                cat("its batches have ", script.units, " samples, and those of the checkpoint ",
-                    start["units"].dump()),
+                cat("its batches have ", script.global_batch,
+                    " samples, and those of the checkpoint ", start["units"].dump()),
                 "resume with the batch size that the run began with");
   }
   const std::uint64_t epoch_steps = std::max<std::uint64_t>(script.epoch_steps, 1);
@@ -158,7 +158,7 @@ Result<Replica> from_checkpoint(const core::Checkpoint& checkpoint,
                                .optimizer = 1},
                   .state = checkpoint.optimizer,
                   .has_optimizer = start["has_optimizer"] == true};
-  add(replica.position.trained, {0, checkpoint.version * script.units});
+  add(replica.position.trained, {0, checkpoint.version * script.global_batch});
   for (const auto& backlog : start["backlog"]) {
     const auto is_position = [](const auto& value) {
       return value.is_number_unsigned() && value <= protocol::kMaxSamples;

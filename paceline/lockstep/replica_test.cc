@@ -29,7 +29,8 @@ TEST(Ranges, AgreeWithABitset) {
 }
 
 TEST(Replica, ACheckpointKeepsTheBacklogAndRefusesAnotherBatch) {
-  protocol::Enroll script{.tensors = {{.name = "w", .shape = {2}}}, .units = 8, .epoch_steps = 5};
+  protocol::Enroll script{
+      .tensors = {{.name = "w", .shape = {2}}}, .global_batch = 8, .epoch_steps = 5};
   const MutablePayload model = HeapPool().take(2 * sizeof(float));
   floats(model)[0] = floats(model)[1] = 7;
   const Replica saved{{.step = 6, .epoch = 1, .trained = {{0, 35}, {38, 10}}, .is_exact = false},
@@ -44,7 +45,7 @@ TEST(Replica, ACheckpointKeepsTheBacklogAndRefusesAnotherBatch) {
   EXPECT_EQ(from_checkpoint(checkpoint, script).error().what,
             "an epoch of the script has 6 steps, and one of the checkpoint had 5");
   script.epoch_steps = 5;
-  script.units = 16;
+  script.global_batch = 16;
   EXPECT_FALSE(from_checkpoint(checkpoint, script));
 }
 

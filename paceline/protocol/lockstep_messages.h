@@ -27,9 +27,9 @@
 namespace paceline::protocol {
 
 // Messages name samples by their positions in the order in which the script alone would train them.
-// One optimizer step, or accumulation window, has `units` positions, usually one for each sample.
-// For example, with 32 units, step 2 has the positions 64 to 95. A worker that is three times as
-// fast as the other one may get 64 to 87 as its part.
+// One optimizer step, or accumulation window, has `global_batch` positions, usually one for each
+// sample. For example, with a global batch of 32, step 2 has the positions 64 to 95. A worker that
+// is three times as fast as the other one may get 64 to 87 as its part.
 
 // Which training a replica (weights and optimizer state) has seen.
 struct Position {
@@ -65,7 +65,7 @@ struct Auditing {
   bool is_possible = false;       // The run chooses the script's samples, and holds its optimizer.
   bool can_add_dry_runs = false;  // A framework's adapter can run further accumulation windows.
   bool may_count = false;         // The script's own loop may depend on its position.
-  bool cuts_batches = false;      // This worker cannot compute one of the script's batches at once.
+  bool has_sub_batches = false;   // This worker cannot compute one of the script's batches at once.
   bool has_private_samples = false;  // No seed gives two workers the same augmentation.
   bool operator==(const Auditing&) const = default;
 };
@@ -75,7 +75,7 @@ struct Enroll {
   std::uint64_t process_id = 0;
   std::vector<Tensor> tensors;
   std::string untrained;  // As in Join.
-  std::uint64_t units = 1;
+  std::uint64_t global_batch = 1;
   std::uint64_t min_part = 1;     // In positions. If `grain`, no part slices a batch.
   std::uint64_t grain = 1;        // Positions in a micro-batch. Parts are multiples if possible.
   std::uint64_t capacity = 1;     // Maximum positions that the worker computes in one step.
@@ -131,8 +131,8 @@ struct Slicing {
 // How the vectors of a round are sent, in both directions.
 struct Encoding {
   Compression compression = Compression::Float32;
-  double bits = 0;          // Target of Compression::Sparse, for each float.
-  double closing_bits = 0;  // Replaces fewer bits if a script leaves its loop.
+  double bits = 0;        // Target of Compression::Sparse, for each float.
+  double final_bits = 0;  // Replaces fewer bits if a script leaves its loop.
   bool operator==(const Encoding&) const = default;
 };
 
@@ -227,7 +227,7 @@ struct Audit {
   struct Task {
     std::uint32_t index = 0;
     Range range;  // Positions in the window.
-    // Only controls use the next fields (lockstep/audit/readings.h).
+    // Only controls use the next fields (lockstep/audit/comparison.h).
     std::uint8_t swaps = 0;  // Bit 0 replaces the first third of the samples, and bit 1 the second.
     double dither = 0;       // Largest relative change of each matrix product.
     bool operator==(const Task&) const = default;
@@ -265,8 +265,8 @@ struct SitOut {
   bool operator==(const SitOut&) const = default;
 };
 
-// A projection has this number of floats for each group of tensors.
-inline constexpr std::size_t kProjectionColumns = 8;
+// A sketch has this number of floats for each group of tensors.
+inline constexpr std::size_t kSketchColumns = 8;
 
 // A worker has computed a task of an Audit.
 struct Projection {
@@ -342,12 +342,12 @@ struct Skips {
   auto operator<=>(const Skips&) const = default;
 };
 
-// How well a worker knows the number of seeds that it votes for.
+// How well a worker knows the number of seeds in its flags.
 enum class Certainty : std::uint8_t { None, Counted, Known };
 
-// A script sends a vote with each vector, so that all scripts of a step decide alike. All votes
-// have the same size on the wire.
-struct Vote {
+// A script sends these flags with each vector, so that all scripts of a step decide alike. Their
+// size on the wire is constant.
+struct StepFlags {
   Skips skips = {};
   bool vetoes_repeat = false;             // The script cannot repeat the step if the skips differ.
   bool needs_resend = false;              // The gradient needs one more exchange than usual.
@@ -355,14 +355,14 @@ struct Vote {
   double seeds = 0;  // Number of seeds that other loaders have drawn. It decides the next shuffle.
   double schedule_priority = 0;  // The highest one wins. With 0 the script has no such value.
   double schedule_value = 0;     // A learning rate, or the sum of what the schedulers have got.
-  bool operator==(const Vote&) const = default;
+  bool operator==(const StepFlags&) const = default;
 };
 
-// The outcome of the votes of an exchange (lockstep/votes.h).
-struct Tally {
-  Vote result = {};
+// The reduction of the step flags of all workers (lockstep/step_flags.h).
+struct ReducedFlags {
+  StepFlags result = {};
   bool skips_differ = false;  // The result has no skips then.
-  bool operator==(const Tally&) const = default;
+  bool operator==(const ReducedFlags&) const = default;
 };
 
 // A worker sends one bucket of its vector to the bucket's owner, as the payload. With a weight of 0
@@ -376,12 +376,12 @@ struct Bucket {
   std::uint32_t attempt = 0;  // From the route, like the next field.
   std::uint32_t workers = 1;
   BucketFormat format = {};
-  bool is_pinned = false;       // The worker cannot abort its step.
+  bool forbids_abort = false;   // The worker cannot abort its step.
   std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
   float largest_change = 0;     // In a merge, the largest magnitude among the trained weights.
-  Vote vote = {};               // Only that of the last bucket counts.
-  bool is_closing = false;      // In a merge, the message has at least Encoding::closing_bits.
+  StepFlags flags = {};         // Only those of the last bucket count.
+  bool is_final = false;        // In a merge, the message has at least Encoding::final_bits.
   bool operator==(const Bucket&) const = default;
 };
 
@@ -400,17 +400,17 @@ struct Offer {
   double weight = 0;
   std::uint64_t steps = 0;
   double norm = 0;
-  bool is_pinned = false;
+  bool forbids_abort = false;
   std::uint64_t base = 0;
   float largest_change = 0;
-  Vote vote = {};
-  bool is_closing = false;
+  StepFlags flags = {};
+  bool is_final = false;
   bool operator==(const Offer&) const = default;
 };
 
 inline Offer offer_of(const Bucket& last) {
-  return {last.exchange, last.weight,         last.steps, last.norm,      last.is_pinned,
-          last.base,     last.largest_change, last.vote,  last.is_closing};
+  return {last.exchange, last.weight,         last.steps, last.norm,    last.forbids_abort,
+          last.base,     last.largest_change, last.flags, last.is_final};
 }
 
 // A worker tells the coordinator that it has all means of a spread exchange.
@@ -440,8 +440,8 @@ struct Commit {
   double weight = 0;                     // The sum of the weights in the mean.
   std::vector<Range> missing;            // Positions of the round that the mean lacks.
   std::uint64_t spread_nanoseconds = 0;  // Time since the last Offer. No role reads it.
-  Tally tally = {};
-  std::uint32_t closing = 0;  // Number of workers with Bucket::is_closing.
+  ReducedFlags reduced_flags = {};
+  std::uint32_t final_count = 0;  // Number of workers with Bucket::is_final.
   bool operator==(const Commit&) const = default;
 };
 
@@ -514,10 +514,10 @@ struct Report {
   std::uint64_t epoch = 0;  // Epoch of the script's loop.
   std::uint64_t until = 0;  // Step before which the loop ends.
   bool has_ended = false;   // The script makes no more steps, but can still give its replica.
-  bool is_sound = true;     // The script has neither failed nor changed its model since.
+  bool is_valid = true;     // The script has neither failed nor changed its model since.
   // Positions and duration of a usual step of the finished round, without waiting. Both are 0 if
   // the round had only a step that may be short.
-  std::uint64_t units = 0;
+  std::uint64_t positions = 0;
   std::uint64_t step_nanoseconds = 0;
   std::uint64_t exchange_nanoseconds = 0;  // From its last bucket to the Commit.
   std::vector<float> sample = {};  // A few weights, which show whether replicas drift apart.
@@ -544,7 +544,7 @@ struct EpochOver {
 struct FetchReplica {
   enum class Kind : std::uint8_t {
     Whole,
-    Spare,   // The spare instead, at once.
+    Backup,  // The backup instead, at once.
     Brief,   // Only the essential bytes of the state.
     Result,  // The model and the essential bytes.
   };
@@ -566,13 +566,13 @@ struct ReplicaOffer {
   bool has_model = true;  // Otherwise the worker has it already, as its base.
   bool operator==(const ReplicaOffer&) const = default;
 };
-// A spare is a replica that a worker keeps without loading it, in case the hosts that train are
-// lost. The worker tells the coordinator which spare it has, if any.
+// A backup is a replica that a worker keeps without loading it, in case the hosts that train are
+// lost. The worker tells the coordinator which backup it has, if any.
 struct Spare {
   std::optional<Position> position;
   bool operator==(const Spare&) const = default;
 };
-// The coordinator tells a worker to drop its spare. The worker answers with an empty Spare.
+// The coordinator tells a worker to drop its backup. The worker answers with an empty Spare.
 struct DropSpare {
   bool operator==(const DropSpare&) const = default;
 };

@@ -224,7 +224,7 @@ inline std::string_view validate(const Evaluated& evaluated) {
 }
 
 // The product of these two limits stays below kMaxSamples.
-inline constexpr std::uint64_t kMaxUnits = std::uint64_t{1} << 22U;
+inline constexpr std::uint64_t kMaxGlobalBatch = std::uint64_t{1} << 22U;
 inline constexpr std::uint64_t kMaxSteps = std::uint64_t{1} << 36U;
 inline constexpr std::uint64_t kMaxRoundSteps = 10'000;
 inline constexpr std::uint32_t kMaxBucketFloats = 1U << 21U;
@@ -247,8 +247,9 @@ inline std::string_view validate(const ScriptPhase& phase) {
   return {};
 }
 inline std::string_view validate(const Enroll& enroll) {
-  for (const std::uint64_t size : {enroll.units, enroll.min_part, enroll.grain, enroll.capacity}) {
-    if (size == 0 || size > kMaxUnits) return "a batch that is empty or too large";
+  for (const std::uint64_t size :
+       {enroll.global_batch, enroll.min_part, enroll.grain, enroll.capacity}) {
+    if (size == 0 || size > kMaxGlobalBatch) return "a batch that is empty or too large";
   }
   return require(enroll.bf16_share >= 0 && enroll.bf16_share <= 1, "a share outside 0 to 1");
 }
@@ -261,12 +262,11 @@ inline std::string_view validate(const Audit::Task& task) {
 }
 inline std::string_view validate(const Projection::Entry& entry) {
   return require(entry.gradient.size() + entry.buffers.size() <= 1024,
-                 "a projection that is too large");
+                 "a sketch that is too large");
 }
-inline std::string_view validate(const Projection& projection) {
-  return require(
-      projection.entries.size() <= 16 && projection.tolerance <= 0.1 && projection.roundoff <= 0.01,
-      "a projection out of range");
+inline std::string_view validate(const Projection& sketch) {
+  return require(sketch.entries.size() <= 16 && sketch.tolerance <= 0.1 && sketch.roundoff <= 0.01,
+                 "a sketch out of range");
 }
 inline std::string_view validate(const Placement& placement) {
   return require(placement.backend.size() <= 64, "a text that is too long");
@@ -303,11 +303,11 @@ inline std::string_view validate(const BucketFormat& format) {
                      format.lossless <= format.floats && format.depth > 0 && format.depth < 128,
                  "a bucket that is too large");
 }
-inline std::string_view validate(const Vote& vote) {
-  return require(vote.skips.earlier < 128 && vote.seeds >= 0 &&
-                     vote.seeds <= static_cast<double>(kMaxSteps) && vote.schedule_priority >= 0 &&
-                     vote.schedule_value >= 0,
-                 "a vote out of range");
+inline std::string_view validate(const StepFlags& flags) {
+  return require(flags.skips.earlier < 128 && flags.seeds >= 0 &&
+                     flags.seeds <= static_cast<double>(kMaxSteps) &&
+                     flags.schedule_priority >= 0 && flags.schedule_value >= 0,
+                 "step flags out of range");
 }
 inline std::string_view validate(const Bucket& bucket) {
   return require(bucket.weight >= 0 && bucket.weight < 1e18, "a weight out of range");

@@ -10,7 +10,7 @@ Result<protocol::Enroll> enroll_of(const nlohmann::json& description) {
   protocol::Enroll script{.process_id = runtime::draw_process_id(),
                           .tensors = tensors_of(description),
                           .untrained = description.at("untrained"),
-                          .units = description.at("units"),
+                          .global_batch = description.at("global_batch"),
                           .min_part = description.at("min_part"),
                           .grain = description.at("grain"),
                           .capacity = description.at("capacity"),

@@ -138,7 +138,8 @@ class LockstepWorker {
   template <typename Answer>
   void answer_task(Answer answer) PACELINE_EXCLUDES(mutex_) {
     use([&](Worker& worker) {
-      const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;
+      const auto of_one =
+          static_cast<std::uint64_t>(step_floor_.count()) / worker.script().global_batch;
       for (const protocol::Audit::Task& task : worker.script().assignment.audit.tasks) {
         if (task.index == answer.task && answer.nanoseconds > 0)
           answer.nanoseconds = std::max(answer.nanoseconds, of_one * task.range.count);
@@ -161,8 +162,8 @@ class LockstepWorker {
 
   // The agent stops the run when it hears this from the main worker. So the worker must know of
   // the end before the agent does.
-  Action finish(bool is_sound, bool has_failed) PACELINE_EXCLUDES(mutex_) {
-    const auto ask = [&](Worker& worker) { return worker.loop().finish(is_sound); };
+  Action finish(bool is_valid, bool has_failed) PACELINE_EXCLUDES(mutex_) {
+    const auto ask = [&](Worker& worker) { return worker.loop().finish(is_valid); };
     Action action = Action::Over;
     if (std::exchange(has_finished_, true)) {
       action = await(Action::Over, ask);

@@ -141,7 +141,7 @@ TEST(Hosts, ThatFreezeStopNoStepOfACode) {
 // Each host has one worker. Together they make a step in about half a second.
 lockstep::Setup script_on(std::uint32_t hosts, std::uint64_t steps) {
   lockstep::Setup setup{.run = {.forces_sharing = true},
-                        .program = {.units = hosts, .steps = steps, .epoch_steps = 50}};
+                        .program = {.global_batch = hosts, .steps = steps, .epoch_steps = 50}};
   setup.cluster.hosts.resize(hosts);
   setup.cluster.speeds.assign(hosts, {.step = hosts * milliseconds(500)});
   setup.cluster.agent.minority_timeout = seconds(150);

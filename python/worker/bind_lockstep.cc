@@ -53,11 +53,11 @@ void bind_enums(nb::module_& module) {
       .value("BRIEF_SNAPSHOT", Action::BriefSnapshot)
       .value("RESULT_SNAPSHOT", Action::ResultSnapshot)
       .value("CALIBRATE", Action::Calibrate)
-      .value("IDLE", Action::SitOut);
+      .value("IDLE", Action::Idle);
   nb::enum_<Outcome>(module, "Outcome")
       .value("WAIT", Outcome::Wait)
       .value("MEAN", Outcome::Mean)
-      .value("VOID", Outcome::Void)
+      .value("FAILED", Outcome::Failed)
       .value("RESEND", Outcome::Resend);
   nb::enum_<MergeTask::Kind>(module, "MergeKind")
       .value("ADOPT_ORIGIN", MergeTask::Kind::AdoptOrigin)
@@ -120,7 +120,7 @@ void bind_position(nb::module_& module) {
           },
           "Begin and end of each range of positions.")
       .def_ro("is_extra", &Position::is_extra)
-      .def_ro("is_screened", &Position::is_screened)
+      .def_ro("checks_norm", &Position::checks_norm)
       .def_ro("is_compared", &Position::is_compared)
       .def_ro("is_replay", &Position::is_replay)
       .def_ro("has_scaler", &Position::has_scaler)
@@ -188,20 +188,20 @@ void bind_loop(LockstepClass& type) {
           kNoGil)
       .def(
           "linger",
-          [](LockstepWorker& self, bool is_sound) {
+          [](LockstepWorker& self, bool is_valid) {
             const Watchdog::Scope alive(Watchdog::Kind::Computing);
             if (runtime::is_main_script() == true) return self.go_on(Action::Return);
             return self.await(Action::Over,
-                              [&](Worker& worker) { return worker.loop().linger(is_sound); });
+                              [&](Worker& worker) { return worker.loop().linger(is_valid); });
           },
-          "is_sound"_a, kNoGil)
+          "is_valid"_a, kNoGil)
       .def(
           "finish",
-          [](LockstepWorker& self, bool is_sound, bool has_failed) {
+          [](LockstepWorker& self, bool is_valid, bool has_failed) {
             const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps it waiting.
-            return self.finish(is_sound, has_failed);
+            return self.finish(is_valid, has_failed);
           },
-          "is_sound"_a, "has_failed"_a, kNoGil)
+          "is_valid"_a, "has_failed"_a, kNoGil)
       .def(
           "position",
           [](LockstepWorker& self) {
@@ -232,7 +232,7 @@ std::pair<Outcome, double> await_mean(LockstepWorker& self, double seconds) {
     self.count_overhead(worker);
     return outcome;
   };
-  const Outcome outcome = self.await(Outcome::Void, ask, from_seconds(seconds));
+  const Outcome outcome = self.await(Outcome::Failed, ask, from_seconds(seconds));
   return {outcome, weight};
 }
 
@@ -263,11 +263,11 @@ void bind_step(LockstepClass& type) {
           "offset"_a, "gradient"_a, kNoGil,
           "The caller keeps a lent gradient alive until the exchange ends.")
       .def(
-          "vote",
-          [](LockstepWorker& self, const protocol::Vote& vote) {
-            self.use_exchange([&](auto& step) { step.vote(vote); });
+          "set_flags",
+          [](LockstepWorker& self, const protocol::StepFlags& flags) {
+            self.use_exchange([&](auto& step) { step.set_flags(flags); });
           },
-          "vote"_a, kNoGil)
+          "flags"_a, kNoGil)
       .def(
           "ready",
           [](LockstepWorker& self, std::size_t offset, double weight) {
@@ -292,9 +292,9 @@ void bind_step(LockstepClass& type) {
           },
           "offset"_a, "out"_a, kNoGil)
       .def(
-          "tally",
+          "reduced_flags",
           [](LockstepWorker& self) {
-            return self.get([](Worker& worker) { return worker.script().commit.tally; });
+            return self.get([](Worker& worker) { return worker.script().commit.reduced_flags; });
           },
           kNoGil)
       .def(
@@ -309,10 +309,10 @@ void bind_step(LockstepClass& type) {
           },
           "norm"_a, kNoGil)
       .def(
-          "pin_step",
+          "forbid_abort",
           [](LockstepWorker& self) {
             self.use([](Worker& worker) {
-              if (auto* step = worker.rounds().step()) step->pin();
+              if (auto* step = worker.rounds().step()) step->forbid_abort();
             });
           },
           kNoGil)
@@ -398,8 +398,7 @@ void bind_messages(LockstepClass& type) {
             });
           },
           "effect"_a, "kind"_a, "text"_a, "number"_a, kNoGil)
-      .def("send_projection", &LockstepWorker::answer_task<protocol::Projection>, "projection"_a,
-           kNoGil)
+      .def("send_sketch", &LockstepWorker::answer_task<protocol::Projection>, "sketch"_a, kNoGil)
       .def(
           "send_calibrated",
           [](LockstepWorker& self, std::uint32_t task, std::uint64_t nanoseconds) {

@@ -36,7 +36,7 @@ PACELINE_RECORD(protocol::PartRule, "paceline._base.backend.PartRule") {
   field("min_part", min_part);
 }
 
-PACELINE_RECORD(protocol::Vote, "paceline._base.backend.Vote") {
+PACELINE_RECORD(protocol::StepFlags, "paceline._base.backend.StepFlags") {
   auto& [skips, vetoes_repeat, needs_resend, certainty, seeds, priority, value] = record;
   auto& [backward, update, earlier] = skips;
   field("skips_backward", backward);
@@ -50,7 +50,7 @@ PACELINE_RECORD(protocol::Vote, "paceline._base.backend.Vote") {
   field("schedule_value", value);
 }
 
-PACELINE_RECORD(protocol::Tally, "paceline._base.backend.Tally") {
+PACELINE_RECORD(protocol::ReducedFlags, "paceline._base.backend.ReducedFlags") {
   auto& [result, skips_differ] = record;
   field("result", result);
   field("skips_differ", skips_differ);
@@ -73,14 +73,14 @@ PACELINE_RECORD(protocol::Audit, "paceline._base.backend.Audit") {
   field("tasks", tasks);
 }
 
-PACELINE_RECORD(protocol::Projection::Entry, "paceline._base.backend.ProjectionEntry") {
+PACELINE_RECORD(protocol::Projection::Entry, "paceline._base.backend.SketchEntry") {
   auto& [weight, gradient, buffers] = record;
   field("weight", weight);
   field("gradient", gradient);
   field("buffers", buffers);
 }
 
-PACELINE_RECORD(protocol::Projection, "paceline._base.backend.Projection") {
+PACELINE_RECORD(protocol::Projection, "paceline._base.backend.Sketch") {
   auto& [audit, task, entries, tolerance, draws, nanoseconds, roundoff, shapes] = record;
   field("audit", audit);
   field("task", task);

@@ -1,5 +1,5 @@
 // audit_judge BATCH LEAST: plans and judges the audits of two workers, for audit_trial.py.
-// It prints a task, and reads its projection. After each audit it prints the result. All lines are
+// It prints a task, and reads its sketch. After each audit it prints the result. All lines are
 // JSON.
 #include <iostream>
 
@@ -13,7 +13,7 @@ namespace {
 using nlohmann::json;
 
 // Returns false at the end of the input.
-bool read_projections(AuditAttempt& attempt) {
+bool read_sketches(AuditAttempt& attempt) {
   for (const auto& [worker, order] : attempt.next_orders()) {
     for (const auto& [index, range, swaps, dither] : order.tasks) {
       const json task = {index, range.begin, range.begin + range.count, swaps, dither};
@@ -22,14 +22,14 @@ bool read_projections(AuditAttempt& attempt) {
       std::string line;
       if (!std::getline(std::cin, line)) return false;
       const json fields = json::parse(line);
-      protocol::Projection projection{.audit = order.number,
-                                      .task = index,
-                                      .tolerance = fields["tolerance"],
-                                      .roundoff = fields["roundoff"],
-                                      .shapes = fields["shapes"]};
+      protocol::Projection sketch{.audit = order.number,
+                                  .task = index,
+                                  .tolerance = fields["tolerance"],
+                                  .roundoff = fields["roundoff"],
+                                  .shapes = fields["shapes"]};
       for (const json& entry : fields["entries"])
-        projection.entries.push_back({entry[0], entry[1], entry[2]});
-      attempt.take(worker, projection);
+        sketch.entries.push_back({entry[0], entry[1], entry[2]});
+      attempt.take(worker, sketch);
     }
   }
   return true;
@@ -37,12 +37,12 @@ bool read_projections(AuditAttempt& attempt) {
 
 bool audit(const sync::Batching& batch, std::uint64_t& attempts) {
   using enum AuditDecision::Next;
-  const protocol::Enroll script{.units = batch.samples};
+  const protocol::Enroll script{.global_batch = batch.samples};
   const core::LockstepStats stats;
   AuditJudge judge(script, stats, {});
   const AuditTeam team{WorkerId{0}, {{WorkerId{1}, 1}}, batch.samples, batch, true};
   AuditAttempt attempt(++attempts, team, false);
-  while (read_projections(attempt)) {
+  while (read_sketches(attempt)) {
     const AuditDecision decision = judge.judge(attempt, 0, false).value();
     if (decision.next == Control) attempt.add_controls();
     if (decision.next == Extend) attempt.extend();

@@ -32,12 +32,13 @@ class JudgedBackend(FakeBackend):
             self.results.append(order)
             return super().next(*arguments)
         if order["attempt"] != self.attempt:  # A dry run always takes the same positions, so other samples move there.
-            self.attempt, self.samples[:] = order["attempt"], self.samples[self.units :] + self.samples[: self.units]
+            self.attempt = order["attempt"]
+            self.samples[:] = self.samples[self.global_batch :] + self.samples[: self.global_batch]
         self.device.card = self.cards[order["worker"]]
         return Pause(Reason.AUDIT, self.step, audit=Audit(self.attempt, [AuditTask(*order["task"])]))
 
-    def send_projection(self, projection):
-        print(json.dumps(dataclasses.asdict(projection)), file=self.judge.stdin, flush=True)
+    def send_sketch(self, sketch):
+        print(json.dumps(dataclasses.asdict(sketch)), file=self.judge.stdin, flush=True)
 
 
 def audit(job, cards, count):

@@ -205,7 +205,7 @@ ALL_REDUCE = """
 import collections
 from unittest import mock
 import sim_device, torch
-from paceline._base.backend import Assignment, Tally
+from paceline._base.backend import Assignment, ReducedFlags
 from paceline._engines import collective
 from paceline._state import tensors
 from paceline._step.gradients import GradientAverager
@@ -215,7 +215,8 @@ weights = torch.nn.ParameterList(
     torch.zeros(1000, dtype=dtype, device="sim") for dtype in [torch.bfloat16, torch.float32] * 10
 )
 model, sent, norms = tensors.FlatModel([weights]), collections.Counter(), []
-engine, group = mock.Mock(tally=Tally, await_sum=lambda count_open: None if count_open() else 6.0), mock.Mock(calls=[])
+engine = mock.Mock(reduced_flags=ReducedFlags, await_sum=lambda count_open: None if count_open() else 6.0)
+group = mock.Mock(calls=[])
 group.backend.allreduce = lambda values: sent.update({values[0].mul_(2).dtype: values[0].nbytes})
 exchange, gradients = (
     collective.CollectiveExchange(engine, group, model, weights[0].device, False),

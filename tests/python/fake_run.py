@@ -12,6 +12,7 @@ import torch
 from paceline._base.backend import (
     Assignment,
     Audit,
+    AuditResult,
     AuditTask,
     DecisionsArrived,
     Effect,
@@ -19,9 +20,8 @@ from paceline._base.backend import (
     PartRule,
     Pause,
     Reason,
-    Tally,
-    AuditResult,
-    Vote,
+    ReducedFlags,
+    StepFlags,
 )
 from paceline._agreement.batching import Batching
 from paceline._state import instances
@@ -41,21 +41,23 @@ instances.install()
 BATCH_NORM = torch.batch_norm
 
 
-def tally(ballots):
-    """Does what paceline/lockstep/votes.h does, for pairs of a weight and a vote."""
-    votes = [vote for weight, vote in ballots if weight] or [Vote()]
+def reduce_flags(inputs):
+    """Does what paceline/lockstep/step_flags.h does, for pairs of a weight and a vote."""
+    votes = [vote for weight, vote in inputs if weight] or [StepFlags()]
     skips_differ = len({vote[:3] for vote in votes}) > 1
-    certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in ballots)
-    priority, value = max((vote.schedule_priority, vote.schedule_value) for _, vote in ballots)
+    certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in inputs)
+    priority, value = max((vote.schedule_priority, vote.schedule_value) for _, vote in inputs)
     vetoes, resends = any(vote.vetoes_repeat for vote in votes), any(vote.needs_resend for vote in votes)
-    return Tally(
-        Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, priority, value),
+    return ReducedFlags(
+        StepFlags(
+            *(StepFlags() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, priority, value
+        ),
         skips_differ,
     )
 
 
 def judge(whole, *parts):
-    """A simple form of paceline/lockstep/audit/readings.h."""
+    """A simple form of paceline/lockstep/audit/comparison.h."""
 
     def adds_up(field, is_sum=False):
         for reference, *entries in zip(whole.entries, *(part.entries for part in parts)):
@@ -165,12 +167,12 @@ class FakeBackend:
 
     def __init__(self, run, setup, enrollment, replica):
         self.run, self.rank, self.replica = run, setup.settings.rank, replica
-        self.units, self.can_add_dry_runs, grain = (
-            enrollment.units,
+        self.global_batch, self.can_add_dry_runs, grain = (
+            enrollment.global_batch,
             enrollment.auditing.can_add_dry_runs,
             enrollment.grain,
         )
-        size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.min_part))
+        size = min(self.global_batch, 2 * grain if grain > 1 else max(6, 2 * enrollment.min_part))
         cut = max(enrollment.min_part, size // 3)
         self.tasks = [AuditTask(0, 0, size), AuditTask(1, 0, cut), AuditTask(2, cut, size)]
         self.begin_phase(enrollment, replica)
@@ -217,7 +219,7 @@ class FakeBackend:
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.step), self.replica.weights()
         if self.step < len(orders := self.audit_orders()):
             trainer, tasks = orders[self.step]
-            parts = [Part(self.step, 0, self.units)] if self.rank == trainer else []
+            parts = [Part(self.step, 0, self.global_batch)] if self.rank == trainer else []
             audit = Audit(1, [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
             return Assignment(self.step, "synchronous", parts, exchange=self, audit=audit)
         if (run.background_audit or run.audit) and len(run.shares(self.step)) > 1:
@@ -233,7 +235,7 @@ class FakeBackend:
     def send_calibrated(self, task, nanoseconds):
         self.run.calibrated.append(nanoseconds)
 
-    def send_projection(self, projection):
+    def send_sketch(self, projection):
         run = self.run
         run.projections[projection.task] = projection
         if len(run.projections) == len(self.tasks):
@@ -286,7 +288,7 @@ class FakeBackend:
             self.await_main(float("inf"))
         raise SystemExit(0)
 
-    def finish(self, is_sound, has_failed):
+    def finish(self, is_valid, has_failed):
         pass
 
     def send_evaluation(self, message):
@@ -317,15 +319,15 @@ class FakeBackend:
     def count_overhead(self, seconds):
         pass
 
-    def vote(self, vote):
+    def set_flags(self, vote):
         if self.run.replays.get(self.step) != self.rank:
             self.run.votes[self.step, self.exchanges, self.rank] = vote
 
-    def tally(self):
+    def reduced_flags(self):
         last = self.step, self.exchanges - 1
-        return tally(
+        return reduce_flags(
             [
-                (weight, self.run.votes.get((*last, rank), Vote()))
+                (weight, self.run.votes.get((*last, rank), StepFlags()))
                 for rank, (weight, _) in self.run.vectors[last].items()
             ]
         )
@@ -357,19 +359,21 @@ class SparseBackend:
 
     replicates = True
 
-    def __init__(self, steps, extra_before, units):
-        self.steps, self.extra_before, self.units, self.step = list(steps), extra_before, units, 0
+    def __init__(self, steps, extra_before, global_batch):
+        self.steps, self.extra_before, self.global_batch, self.step = list(steps), extra_before, global_batch, 0
         self.findings = {}
 
     def next(self, epoch, until, sync_step):
         if self.steps and self.steps[0] < until:
             self.step, self.is_extra = self.steps[0], False
-            return Assignment(self.step, "pushed", [Part(self.step, 0, self.units)])
+            return Assignment(self.step, "pushed", [Part(self.step, 0, self.global_batch)])
         self.step = until
         if until != self.extra_before:
             return self.flush()
         self.extra_before, self.is_extra = None, True
-        return Assignment(until, "alone", [Part(until - 2, 2, self.units), Part(until - 3, 0, 1)], is_extra=True)
+        return Assignment(
+            until, "alone", [Part(until - 2, 2, self.global_batch), Part(until - 3, 0, 1)], is_extra=True
+        )
 
     def upcoming(self, after):
         return iter(())
@@ -392,7 +396,8 @@ class SparseBackend:
 
 def sparse_session(steps, extra_before=None, **settings):
     return Session(
-        Settings(**settings), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units)
+        Settings(**settings),
+        lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.global_batch),
     )
 
 
@@ -404,7 +409,7 @@ def successor_session(monkeypatch, steps, record, promoted_at):
 
     def connect(setup, enrollment, replica):
         replica.decisions = record
-        return SparseBackend(range(steps), None, enrollment.units)
+        return SparseBackend(range(steps), None, enrollment.global_batch)
 
     session = Session(Settings(), connect)
     monkeypatch.setattr(

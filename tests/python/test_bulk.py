@@ -14,7 +14,7 @@ import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Tally
+from paceline._base.backend import Assignment, ReducedFlags
 from paceline._engines.collective import CollectiveExchange
 from paceline._engines.zero_copy import ZeroCopyView
 from paceline._state import tensors
@@ -48,7 +48,7 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
     def assignment(backend, *args):
         model = backend.replica.model
         if not route and is_collective:
-            engine = mock.Mock(tally=Tally, await_sum=lambda _: 1.0)
+            engine = mock.Mock(reduced_flags=ReducedFlags, await_sum=lambda _: 1.0)
             exchange = CollectiveExchange(engine, mock.Mock(calls=[]), model, model.devices()[0], False)
             route["collective"] = lambda: (exchange, exchange.flat)
         elif not route:

@@ -142,8 +142,8 @@ def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
 
 @pytest.mark.parametrize("habit", ["declares", ""])
 def test_a_loop_that_asks_trains_with_little_memory(monkeypatch, habit):
-    script, units = Script(f"registered average {habit}", batch_size=4, window=3), 12 if habit else 4
-    run = FakeRun(lambda step: [1, units - 1], aborts={2: 0, 4: 0})
+    script, global_batch = Script(f"registered average {habit}", batch_size=4, window=3), 12 if habit else 4
+    run = FakeRun(lambda step: [1, global_batch - 1], aborts={2: 0, 4: 0})
     run.publish_batching(monkeypatch, limit=2)
     assert_as_alone(run.train(script, 2), script)
     assert_as_alone([script(None)], dataclasses.replace(script, habits="counts average"))

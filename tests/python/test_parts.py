@@ -95,8 +95,10 @@ def test_only_an_error_that_a_part_may_cause_gets_advice(caplog, size, error, is
 
 @pytest.mark.parametrize(("field", "expected"), [("needs_resend", []), ("vetoes_repeat", ["own_decision"])])
 def test_a_worker_that_always_objects_does_not_stop_the_others(monkeypatch, field, expected):
-    usual = FakeBackend.vote
-    monkeypatch.setattr(FakeBackend, "vote", lambda self, vote: usual(self, vote._replace(**{field: self.rank == 1})))
+    usual = FakeBackend.set_flags
+    monkeypatch.setattr(
+        FakeBackend, "set_flags", lambda self, vote: usual(self, vote._replace(**{field: self.rank == 1}))
+    )
     run = FakeRun(lambda step: [5, 3])
     run.train(skipping(lambda rows: 16 in rows), 2)
     assert differences(run) == expected

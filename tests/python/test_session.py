@@ -285,9 +285,9 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
 @pytest.mark.parametrize("keeps_iterations", [True, False])
 def test_parts_cover_each_sample_once_and_are_large_enough(keeps_iterations):
     division = Division(8, 2, keeps_iterations, min_samples=3)
-    for last, cut in itertools.product(range(3, 12), range(3, division.units - 2)):
+    for last, cut in itertools.product(range(3, 12), range(3, division.global_batch - 2)):
         window = [list(range(8)), list(range(8, 8 + last))]
-        parts = [Part(0, 0, cut), Part(0, cut, division.units)]
+        parts = [Part(0, 0, cut), Part(0, cut, division.global_batch)]
         iterations = [
             one
             for part in parts

@@ -35,7 +35,7 @@ namespace lockstep {
 //       that hangs. It blames no healthy worker, not even one that stalls, and refuses no sound
 //       merge.
 //  (13) Replicas with the same id have the same weights, and so have all that end an epoch. All
-//       workers that train or replay a step get the same tallies of its votes. Without a fault, the
+//       workers that train or replay a step get the same reduced step flags. Without a fault, the
 //       main script validates the run's replica at each sync point.
 //  (14) An exact replica has the weights of the script alone. Only a merge, or a step that cannot
 //       be repeated, makes a replica inexact. A run merges only on request, and then exchanges

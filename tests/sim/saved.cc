@@ -78,12 +78,12 @@ PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, table
                 balance, limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
-PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, evaluation, reading, dummy)
-PACELINE_STRUCT(lockstep::Program, units, min_part, grain, steps, epoch_steps, names_last_step,
-                breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
-                spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
-                multiple, sets_seed, validates_every, main_stops_at, can_add_dry_runs, effort,
-                has_single_samples)
+PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, evaluation, audit_pass, dummy)
+PACELINE_STRUCT(lockstep::Program, global_batch, min_part, grain, steps, epoch_steps,
+                names_last_step, breaks_after, breaks_in_step, exchanges, skips_every, skips_alone,
+                fails, garbage, spike_every, spike, hang, slow_load, is_slow_load_busy, validation,
+                copy, padding, multiple, sets_seed, validates_every, main_stops_at,
+                can_add_dry_runs, effort, has_single_samples)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults,
                 group_forming)

@@ -44,18 +44,18 @@ protocol::Finding rounding_finding(const Comparison& found) {
 std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
                                                bool may_overflow) {
   using enum AuditDecision::Next;
-  const std::vector<std::vector<Reading>> sets = attempt.complete();
+  const std::vector<std::vector<AuditPass>> sets = attempt.complete();
   if (sets.empty()) return std::nullopt;
   const Comparison found = worst_of(sets, may_overflow);
   const Case present = case_of(found, attempt, step);
   note_errors(present, found, attempt);
   const auto go_on = [&](AuditDecision::Next next) {
-    return AuditDecision{.next = next, .doubt = kUnconfirmed + steps_in_doubt()};
+    return AuditDecision{.next = next, .warning = kUnconfirmed + suspect_steps()};
   };
   switch (present) {
-    case Case::Blind:
-      return judge_blind(attempt.team());
-    case Case::FreeDraws:
+    case Case::NoGradient:
+      return judge_no_gradient(attempt.team());
+    case Case::Unseeded:
       return give_up("the script draws random numbers for each sample outside PyTorch");
     case Case::Passed:
       return pass(found, attempt);
@@ -75,11 +75,12 @@ std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std:
   return fail(found, attempt.team());
 }
 
-Comparison AuditJudge::worst_of(const std::vector<std::vector<Reading>>& sets, bool may_overflow) {
+Comparison AuditJudge::worst_of(const std::vector<std::vector<AuditPass>>& sets,
+                                bool may_overflow) {
   using enum Comparison::Result;
   Comparison found{Mean};
-  for (const std::vector<Reading>& readings : sets) {
-    const Comparison own = compare(readings, largest_norm_, may_overflow);
+  for (const std::vector<AuditPass>& passes : sets) {
+    const Comparison own = compare(passes, largest_norm_, may_overflow);
     if (std::pair(own.result, own.evidence) >= std::pair(found.result, found.evidence)) found = own;
   }
   // The loss is a sum, but the run has already averaged the parts of earlier steps. Those steps
@@ -97,12 +98,12 @@ AuditJudge::Case AuditJudge::case_of(const Comparison& found, const AuditAttempt
   const bool may_be_rounding = attempt.roundoff() > 0 && std::isfinite(found.error);
   const bool may_be_schedule = !suspicion_ || suspicion_->has_schedule;
   // A script may initialise itself from its first batch, or switch a term on during an attempt.
-  const bool is_clear = found.result != Moves && found.error >= kClearError &&
+  const bool is_clear = found.result != Unstable && found.error >= kClearError &&
                         (suspicion_ || step > script_.phase.step);
   const bool may_retry = failures_ == 0 && !attempt.team().is_background;
 
-  if (found.result == Blind) return Case::Blind;
-  if (found.result == FreeDraws) return Case::FreeDraws;
+  if (found.result == NoGradient) return Case::NoGradient;
+  if (found.result == Unseeded) return Case::Unseeded;
   if (found.result == Mean || found.result == Sum || is_known) return Case::Passed;
   if (may_be_rounding && !attempt.has_controls()) return Case::NeedsControls;
   if (may_be_schedule && !attempt.is_extended()) return Case::NeedsRepeats;
@@ -111,7 +112,7 @@ AuditJudge::Case AuditJudge::case_of(const Comparison& found, const AuditAttempt
   return Case::Failed;
 }
 
-// Only readings of the same samples can explain an error. If a late worker cuts the attempt short,
+// Only passes of the same samples can explain an error. If a late worker cuts the attempt short,
 // the error therefore stays, and pass() brings it into the verdict.
 void AuditJudge::note_errors(Case present, const Comparison& found, const AuditAttempt& attempt) {
   if (attempt.roundoff() > 0) rounding_ = std::max(rounding_, Rounding::Slight);
@@ -119,14 +120,14 @@ void AuditJudge::note_errors(Case present, const Comparison& found, const AuditA
   if (present == Case::NeedsControls) uncontrolled_error_ = found.error;
   if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, unrepeated_error_);
   unrepeated_error_ = present == Case::NeedsRepeats ? found.error : 0;
-  if (present > Case::NeedsRepeats && found.result != Comparison::Result::Moves)
+  if (present > Case::NeedsRepeats && found.result != Comparison::Result::Unstable)
     seen_error_ = std::max(seen_error_, found.error);
 }
 
-AuditDecision AuditJudge::judge_blind(const AuditTeam& team) {
+AuditDecision AuditJudge::judge_no_gradient(const AuditTeam& team) {
   const std::string why = "the gradients of its batches were missing, zero or not finite";
   AuditDecision decision = team.is_background ? give_up(why) : retry(why);
-  decision.doubt = kNoAudit + why;
+  decision.warning = kNoAudit + why;
   return decision;
 }
 
@@ -144,7 +145,7 @@ AuditDecision AuditJudge::retry(const std::string& why) {
 }
 
 AuditDecision AuditJudge::give_up(const std::string& why) {
-  return end({.audit_result = protocol::AuditResult::Undecided, .doubt = kNoAudit + why});
+  return end({.audit_result = protocol::AuditResult::Undecided, .warning = kNoAudit + why});
 }
 
 AuditDecision AuditJudge::end(AuditDecision decision) {
@@ -158,7 +159,7 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
   const bool is_sum = found.result == Comparison::Result::Sum;
   AuditDecision decision{
       .audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
-      .doubt = attempt.is_trainer_free() ? kNotCompared : "",
+      .warning = attempt.is_reference_free() ? kNotCompared : "",
       .limit = found.limit};
   if (found.evidence != Comparison::Evidence::Parts) {
     rounding_ = Rounding::NeedsControls;
@@ -181,10 +182,10 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
 }
 
 AuditDecision AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
-  if (found.result != Comparison::Result::Moves) seen_error_ = 0;  // The decision deals with it.
+  if (found.result != Comparison::Result::Unstable) seen_error_ = 0;  // The decision deals with it.
   if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
   const std::string moves = "the same samples give another gradient in another iteration";
-  if (found.result == Comparison::Result::Moves) {
+  if (found.result == Comparison::Result::Unstable) {
     // The same samples have given different gradients. One cause is a loop that picks its data by
     // its iteration count. That cannot be the cause once steps were shared, because the first audit
     // would have found it.
@@ -198,7 +199,7 @@ AuditDecision AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
         "depends_on_iteration_count=False",
         protocol::AuditResult::Varies);
   }
-  const std::string text = cat("workers ", team.trainer, " and ", found.deviant,
+  const std::string text = cat("workers ", team.reference, " and ", found.differing,
                                " get different gradients from the same batch");
   AuditDecision decision =
       refuse("scripts_differ", text, "Look for a value that only one worker's script changes",
@@ -210,7 +211,7 @@ AuditDecision AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
 }
 
 AuditDecision AuditJudge::fail_parts(double error, const AuditTeam& team) {
-  const std::uint64_t micro_batches = script_.grain > 1 ? script_.units / script_.grain : 1;
+  const std::uint64_t micro_batches = script_.grain > 1 ? script_.global_batch / script_.grain : 1;
   const std::string text = "slicing has changed " + change_text(error);
   // If each worker can get a micro-batch, whole ones leave nobody idle.
   if (error <= kSmallError && !user_.is_exact && micro_batches <= team.auditors.size()) {
@@ -230,8 +231,7 @@ AuditDecision AuditJudge::fail_parts(double error, const AuditTeam& team) {
                                cat(text, ", so each micro-batch stays whole. ", advice),
                                script_.grain});
   if (stats_.has_sliced)
-    decision.findings.push_back(
-        {FindingEffect::Difference, "sliced_loss", text + steps_in_doubt()});
+    decision.findings.push_back({FindingEffect::Difference, "sliced_loss", text + suspect_steps()});
   return end(decision);
 }
 
@@ -241,15 +241,15 @@ AuditDecision AuditJudge::refuse(const std::string& kind, const std::string& fou
   if (!user_.must_split) {
     decision.findings.push_back({FindingEffect::Multiple, kind,
                                  cat(found, ", so each step stays whole. ", advice),
-                                 script_.units});
+                                 script_.global_batch});
   }
   if (user_.must_split || stats_.audits.shared)
-    decision.findings.push_back({FindingEffect::Difference, kind, found + steps_in_doubt()});
+    decision.findings.push_back({FindingEffect::Difference, kind, found + suspect_steps()});
   return end(decision);
 }
 
 // People count steps from 1.
-std::string AuditJudge::steps_in_doubt() const {
+std::string AuditJudge::suspect_steps() const {
   const std::optional<protocol::Range>& shared = stats_.audits.shared;
   if (!shared) return "";
   if (user_.must_split) return cat(". The steps from ", shared->begin + 1, " on are in doubt");

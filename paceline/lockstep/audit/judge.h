@@ -23,11 +23,11 @@ struct AuditDecision {
   Next next = Next::End;
   protocol::AuditResult audit_result = protocol::AuditResult::None;
   std::vector<protocol::Finding> findings = {};
-  std::string doubt = {};  // Why the shared steps are unchecked if the run ends now.
-  double limit = 0;        // Of an audit that has passed, as in Comparison.
+  std::string warning = {};  // Why the shared steps are unchecked if the run ends now.
+  double limit = 0;          // Of an audit that has passed, as in Comparison.
 };
 
-// Turns the projections of an audit into rules for the parts, and into reasons for the verdict.
+// Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
 //
 // A few samples show most faults better than a whole batch does, but they exaggerate the error. So
 // parts of real size must confirm it.
@@ -48,21 +48,21 @@ class AuditJudge {
 
   Rounding rounding() const { return rounding_; }
   bool wants_large_parts() const { return suspicion_.has_value(); }
-  // Returns null while projections are missing. `step` is the first step of the attempt.
+  // Returns null while sketches are missing. `step` is the first step of the attempt.
   std::optional<AuditDecision> judge(const AuditAttempt& attempt, std::uint64_t step,
                                      bool may_overflow);
-  // Call it if the auditors have applied the trainer's gradient, but have reached other weights
-  // than the trainer. Their scripts then change the weights outside the shared update.
+  // Call it if the same gradient has led the auditors and the reference worker to different
+  // weights. Their scripts then change the weights outside the shared update.
   AuditDecision judge_stray_update();
   // The attempt has shown nothing. The audit ends unchecked if that happens again and again.
   AuditDecision retry(const std::string& why);
   AuditDecision give_up(const std::string& why);
 
  private:
-  // What the complete readings of an attempt mean. The first case that fits holds.
+  // What the complete passes of an attempt mean. The first case that fits holds.
   enum class Case : std::uint8_t {
-    Blind,             // There is no gradient to compare.
-    FreeDraws,         // The readings have had different random numbers.
+    NoGradient,        // There is no gradient to compare.
+    Unseeded,          // The passes have had different random numbers.
     Passed,            // The parts add up, or have a small error that the verdict names already.
     NeedsControls,     // Rounding may explain the difference.
     NeedsRepeats,      // A schedule in the loss may explain it.
@@ -71,17 +71,17 @@ class AuditJudge {
     Failed,
   };
 
-  Comparison worst_of(const std::vector<std::vector<Reading>>& sets, bool may_overflow);
+  Comparison worst_of(const std::vector<std::vector<AuditPass>>& sets, bool may_overflow);
   Case case_of(const Comparison& found, const AuditAttempt& attempt, std::uint64_t step) const;
   void note_errors(Case present, const Comparison& found, const AuditAttempt& attempt);
-  AuditDecision judge_blind(const AuditTeam& team);
+  AuditDecision judge_no_gradient(const AuditTeam& team);
   AuditDecision end(AuditDecision decision);
   AuditDecision pass(const Comparison& found, const AuditAttempt& attempt);
   AuditDecision fail(const Comparison& found, const AuditTeam& team);
   AuditDecision fail_parts(double error, const AuditTeam& team);
   AuditDecision refuse(const std::string& kind, const std::string& found, const std::string& advice,
                        protocol::AuditResult audit_result = protocol::AuditResult::Differs);
-  std::string steps_in_doubt() const;
+  std::string suspect_steps() const;
 
   const protocol::Enroll& script_;
   const core::LockstepStats& stats_;

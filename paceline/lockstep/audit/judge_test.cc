@@ -39,7 +39,7 @@ class Judging : public ::testing::Test {
     return decision.findings.empty() ? protocol::Finding{} : decision.findings.front();
   }
 
-  const protocol::Enroll script{.units = 16};
+  const protocol::Enroll script{.global_batch = 16};
   const core::LockstepStats stats;
   AuditJudge judge{script, stats, {}};
 };

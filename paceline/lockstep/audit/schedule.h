@@ -21,12 +21,12 @@ class AuditSchedule {
   bool has_shared() const { return has_shared_; }
   bool has_unaudited() const { return has_unaudited_; }  // A step was shared since the last audit.
   // Whether the last audit is good enough for a run that shares no step from this one on.
-  bool covers(std::uint64_t step) const { return step <= step_ + kLastSteps && !has_doubt_; }
+  bool covers(std::uint64_t step) const { return step <= step_ + kLastSteps && !has_warning_; }
   bool is_regular_due(std::uint64_t step, Time now) const {
     return step >= step_ + kTrialSteps && now >= next_;
   }
   // Whether the audit near the end is due. It begins a few steps before `end`, so that it has time
-  // to repeat readings. If the script does not name its last step, any epoch may be the last one.
+  // to repeat passes. If the script does not name its last step, any epoch may be the last one.
   // Short epochs cannot all have an audit, but wherever the run ends, one lies in its last fifth.
   // A costly audit would take the whole gain of a short run that way. It lies in the last half or
   // the last `kCostlyGap` steps instead, whichever is less.
@@ -58,16 +58,16 @@ class AuditSchedule {
     }
   }
   // An audit has ended before this step.
-  void end(std::uint64_t step, Time now, Duration took, bool has_doubt) {
+  void end(std::uint64_t step, Time now, Duration took, bool has_warning) {
     has_unaudited_ = false;
-    has_doubt_ = has_doubt;
-    if (step_ > 0) next_ = now + from_seconds(2 * kPauseOverCost * to_seconds(took));
+    has_warning_ = has_warning;
+    if (step_ > 0) next_ = now + from_seconds(2 * kBackoffFactor * to_seconds(took));
     step_ = step;
   }
 
  private:
   static constexpr std::uint64_t kLastSteps = 7;  // Steps that may follow the audit near an end.
-  static constexpr std::uint64_t kControlledSteps = 10;  // Eight readings, and two steps to spare.
+  static constexpr std::uint64_t kControlledSteps = 10;  // Eight passes, and two steps to spare.
   static constexpr std::uint64_t kCostlyGap = 100;       // steps
   static constexpr std::uint64_t kLongEpoch = 50;
 
@@ -77,7 +77,7 @@ class AuditSchedule {
   bool is_required_ = true;
   bool has_shared_ = false;
   bool has_unaudited_ = false;
-  bool has_doubt_ = false;
+  bool has_warning_ = false;
 };
 
 }  // namespace paceline::lockstep

@@ -23,8 +23,9 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
                 "start the same script with the same arguments and data on all machines");
   };
   if (Status agrees = core::check_agreement(own, run); !agrees) return agrees;
-  if (own.units != run.units) {
-    return differs(cat("its batches have ", own.units, " samples, the run's have ", run.units));
+  if (own.global_batch != run.global_batch) {
+    return differs(
+        cat("its batches have ", own.global_batch, " samples, the run's have ", run.global_batch));
   }
   if (own.epoch_steps != run.epoch_steps) {
     return differs(
@@ -33,7 +34,7 @@ Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
   return {};
 }
 
-core::Stop deserted_stop(const core::RunStats& stats, const Phases& phases) {
+core::Stop no_workers_stop(const core::RunStats& stats, const Phases& phases) {
   core::Stop stop = core::failed_stop("no worker is left", core::StopCause::NoWorkerLeft);
   if (phases.current().training > 0) {
     stop.why += " that can reach the script's current phase";
@@ -155,20 +156,20 @@ void Coordinator::enroll(WorkerId worker, const Member& held) {
   if (held.report) training_->receive(worker, *held.report);
 }
 
-void Coordinator::follow_phases() {
+void Coordinator::update_phase() {
   if (shutdown_ && shutdown_->is_saving()) return;
   if (const std::optional<WorkerId> first = phases_.first_in_next()) {
     if (training_) training_->wind_down(Training::StopMode::Cancel);
     run_.guard
         .abandon_outlier();  // Its norms and strikes protect the first steps of the new phase.
-    std::map<WorkerId, Member> arrived = phases_.follow(*first, [&](WorkerId member) {
+    std::map<WorkerId, Member> arrived = phases_.enter(*first, [&](WorkerId member) {
       return training_->replication().transfers.is_sending(member);
     });
     for (const WorkerId id : run_.roster.present()) training_->members().remove(id, std::nullopt);
     run_.step_times.clear();
     run_.metrics.end_phase();
     run_.findings.begin_phase();
-    run_.progress.begin_phase(phases_.current().step, arrived.at(*first).script.units);
+    run_.progress.begin_phase(phases_.current().step, arrived.at(*first).script.global_batch);
     run_.out.log(core::Level::Info,
                  cat("the script begins a new phase at step ", run_.progress.step()));
     script_.reset();
@@ -315,7 +316,7 @@ void Coordinator::on(const core::TimerFired& fired) {
 }
 
 void Coordinator::end_if_stalled() {
-  const Duration stalled = run_.out.now() - run_.liveness.deserted_since();
+  const Duration stalled = run_.out.now() - run_.liveness.no_workers_since();
   if (stalled <= run_.options.timeouts.workers) return;
   if (training_->ends().is_complete) {
     // The agent notices a main script that has died, but not one that is frozen or cut off.
@@ -331,7 +332,7 @@ void Coordinator::end_if_stalled() {
       are_quarantined ? "the only worker that is left has computed corrupt gradients"
                       : "the memory of the workers that are left is too small for a batch, "
                         "and this script cannot compute a batch in several iterations";
-  core::Stop stop = left.empty() ? deserted_stop(run_.stats, phases_)
+  core::Stop stop = left.empty() ? no_workers_stop(run_.stats, phases_)
                                  : core::failed_stop(cat(problem, ". Add a machine, and resume"));
   stop.why += cat(". The run has waited for ", seconds_text(stalled));
   end(std::move(stop));
@@ -343,7 +344,7 @@ void Coordinator::advance() {
   if (!early_.empty() && !is_early(early_.begin()->first)) {
     for (const auto& [worker, held] : std::exchange(early_, {})) enroll(worker, held);
   }
-  follow_phases();
+  update_phase();
   if (is_finished_) return;
   if (const auto stop = startup_.advance(training_.has_value(), shutdown_.has_value()))
     return finish(*stop);
@@ -352,28 +353,28 @@ void Coordinator::advance() {
   if (progress.has_begun() && run_.options.budget > 0 && progress.batches() >= run_.options.budget)
     end({ExitCode::Ok, "the training budget is used up"});
   if (progress.failure()) end(*progress.failure());
-  if (run_.liveness.is_deserted()) return advance_deserted();
+  if (run_.liveness.has_no_workers()) return advance_without_workers();
   rejoin_.reset();
   advance_shutdown();
 }
 
-void Coordinator::advance_deserted() {
-  for (const Remedy remedy : remedies_for(start_stage(), work_stage())) {
-    switch (remedy) {
-      case Remedy::AwaitReboot:
+void Coordinator::advance_without_workers() {
+  for (const Fallback fallback : fallbacks_for(start_stage(), work_stage())) {
+    switch (fallback) {
+      case Fallback::AwaitReboot:
         if (!rejoin_.holds(run_.out)) continue;
         return run_.liveness.restart_clock();
-      case Remedy::AwaitLostMachine:
+      case Fallback::AwaitLostMachine:
         if (!run_.liveness.await_lost_machine()) continue;
         if (shutdown_) shutdown_->restart_clock();
         return;
-      case Remedy::AwaitStartup:
+      case Fallback::AwaitStartup:
         return advance_shutdown();
-      case Remedy::Succeed:
+      case Fallback::Succeed:
         end({ExitCode::Ok, "the scripts have ended"});
         return advance_shutdown();
-      case Remedy::Fail: {
-        core::Stop stop = deserted_stop(run_.stats, phases_);
+      case Fallback::Fail: {
+        core::Stop stop = no_workers_stop(run_.stats, phases_);
         stop.why += rejoin_.advice();
         end(std::move(stop));
         return advance_shutdown();

@@ -6,7 +6,7 @@
 
 #include "paceline/core/hang_detector.h"
 #include "paceline/core/rejoin_wait.h"
-#include "paceline/lockstep/coordinator/desertion.h"
+#include "paceline/lockstep/coordinator/fallbacks.h"
 #include "paceline/lockstep/coordinator/phases.h"
 #include "paceline/lockstep/coordinator/shutdown.h"
 #include "paceline/lockstep/coordinator/startup.h"
@@ -46,12 +46,12 @@ class Coordinator {
   bool is_early(WorkerId worker) const { return !script_ && startup_.is_early(worker); }
   void enroll(WorkerId worker, const protocol::Enroll& script);
   void enroll(WorkerId worker, const Member& held);
-  void follow_phases();
+  void update_phase();
   void stop_awaiting_outsiders();
   Status admit(const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<core::Failure> failure);
   void advance();
-  void advance_deserted();
+  void advance_without_workers();
   void advance_shutdown();
   StartStage start_stage() const;
   WorkStage work_stage() const;

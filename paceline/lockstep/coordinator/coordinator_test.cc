@@ -33,9 +33,10 @@ class TakeoverTest : public ::testing::Test {
     }
   }
   void enroll(std::uint32_t rank, std::uint64_t floats = 10) {
-    step(from(worker_node({rank}),
-              protocol::Enroll{
-                  .process_id = 1, .tensors = {{"w", {floats}}}, .units = 4, .capacity = 4}));
+    step(
+        from(worker_node({rank}),
+             protocol::Enroll{
+                 .process_id = 1, .tensors = {{"w", {floats}}}, .global_batch = 4, .capacity = 4}));
     step(from(worker_node({rank}),
               protocol::Report{.position = {.step = 5, .trained = {{0, 20}}}, .until = 100}));
   }
@@ -57,7 +58,8 @@ class TakeoverTest : public ::testing::Test {
 };
 
 TEST_F(TakeoverTest, AScriptThatDiffersFromTheCheckpointDoesNotDefineTheRun) {
-  const protocol::Enroll first{.tensors = {{"w", {10}}}, .untrained = "other weights", .units = 4};
+  const protocol::Enroll first{
+      .tensors = {{"w", {10}}}, .untrained = "other weights", .global_batch = 4};
   const Replica replica{{.step = 5, .trained = {{0, 20}}}, pool_.take(10 * sizeof(float))};
   take_over(false, std::make_shared<core::Checkpoint>(to_checkpoint(replica, first, 0)));
   enroll(2);
@@ -184,7 +186,7 @@ class TwoMachinesTest : public ::testing::Test {
   // Returns false if the run refuses the worker.
   bool enroll(NodeId node) {
     const protocol::Enroll script{
-        .process_id = 1, .tensors = {{"w", {10}}}, .units = 4, .capacity = 4};
+        .process_id = 1, .tensors = {{"w", {10}}}, .global_batch = 4, .capacity = 4};
     const bool is_refused = causes<protocol::Expelled>(from(node, script));
     const std::uint64_t id = common_id(1, 1);
     step(from(node, protocol::Report{.position = {5, 0, {{0, 20}}, true, id, id}, .until = 100}));
@@ -233,8 +235,8 @@ core::Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, Buffe
   const protocol::Position position{step, near(0), {{0, 4 * step + 1}}, true, id, id};
   switch (below(24)) {
     case 0:
-      return from(node,
-                  protocol::Enroll{.tensors = {{"w", {10}}}, .units = 4, .capacity = 1 + near(3)});
+      return from(node, protocol::Enroll{
+                            .tensors = {{"w", {10}}}, .global_batch = 4, .capacity = 1 + near(3)});
     case 1:
       return from(node, protocol::Spare{position});
     case 2:
@@ -264,7 +266,7 @@ core::Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, Buffe
                                          .epoch = near(0),
                                          .until = near(1000),
                                          .has_ended = below(200) == 0,
-                                         .units = 2,
+                                         .positions = 2,
                                          .step_nanoseconds = 100'000'000});
   }
 }

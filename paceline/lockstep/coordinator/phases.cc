@@ -14,7 +14,7 @@
 namespace paceline::lockstep {
 namespace {
 
-constexpr Duration kGather = std::chrono::seconds(10);
+constexpr Duration kPhaseTimeout = std::chrono::seconds(10);
 
 nlohmann::json field_of(const nlohmann::json& object, const char* key) {
   return object.contains(key) ? object[key] : nlohmann::json();
@@ -41,9 +41,9 @@ ScriptPhase phase_in_start(const std::string& text) {
 // A worker that was late for a merge has counted the steps, but lacks the parts of the others.
 bool has_whole_replica(const Member& member, std::uint64_t result) {
   const protocol::Position& position = member.report->position;
-  if (!member.has_sound_replica()) return false;
+  if (!member.has_healthy_replica()) return false;
   if (result != 0) return position.weights == result;
-  return gaps(position.trained, position.step * member.script.units).empty();
+  return gaps(position.trained, position.step * member.script.global_batch).empty();
 }
 
 }  // namespace
@@ -90,12 +90,13 @@ std::optional<WorkerId> Phases::first_in_next() const {
   if (!best || !run_.roster.present().empty()) return std::nullopt;
   // A main script that comes back can still reach further parameters.
   const bool is_same_training = outsiders_.at(*best).phase.training == current_.training;
-  if (is_same_training && run_.out.now() - run_.liveness.deserted_since() >= kGather) return best;
+  if (is_same_training && run_.out.now() - run_.liveness.no_workers_since() >= kPhaseTimeout)
+    return best;
   return run_.liveness.is_gone(main) || outsiders_.contains(main) ? best : std::nullopt;
 }
 
-std::map<WorkerId, Member> Phases::follow(WorkerId first,
-                                          const std::function<bool(WorkerId)>& is_receiving) {
+std::map<WorkerId, Member> Phases::enter(WorkerId first,
+                                         const std::function<bool(WorkerId)>& is_receiving) {
   expected_.clear();
   for (const WorkerId worker : run_.roster.present()) {
     const Member& member = run_.roster.at(worker);
@@ -128,7 +129,7 @@ bool Phases::is_gathering() {
     const Member* const member = run_.roster.find(worker);
     if (member != nullptr && member->report && run_.links.is_known(worker)) return true;
     if (member == nullptr && !outsiders_.contains(worker)) return true;
-    if (run_.out.now() - began_ < kGather) return false;
+    if (run_.out.now() - began_ < kPhaseTimeout) return false;
     run_.out.log(core::Level::Warning,
                  cat("worker ", worker, " stays out until its script reaches the ",
                      "phase that has begun at step ", current_.step),

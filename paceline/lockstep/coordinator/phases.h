@@ -37,8 +37,8 @@ class Phases {
   std::optional<WorkerId> first_in_next() const;
   // Makes all members outsiders, so the caller removes them. Returns the outsiders that are in the
   // phase of `first`.
-  std::map<WorkerId, Member> follow(WorkerId first,
-                                    const std::function<bool(WorkerId)>& is_receiving);
+  std::map<WorkerId, Member> enter(WorkerId first,
+                                   const std::function<bool(WorkerId)>& is_receiving);
   bool is_gathering();  // The first step of the phase waits for a worker of the last one.
 
   // Answers those that are behind. The run is in `epoch`, and with `is_stuck` it stays there.

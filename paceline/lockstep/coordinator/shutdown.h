@@ -30,7 +30,7 @@ class Shutdown {
   std::optional<core::Stop> advance_without_script() const;
 
  private:
-  bool secure(Training& training);
+  bool fetch_last(Training& training);
   bool awaits_main_worker(const Training& training) const;
   bool has_missed_the_end() const;
   bool lacks_the_result(Training& training) const;

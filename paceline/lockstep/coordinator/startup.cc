@@ -10,17 +10,17 @@ namespace paceline::lockstep {
 namespace {
 
 // Time within which the running workers of other hosts find a new coordinator.
-constexpr Duration kRegather = std::chrono::seconds(2);
+constexpr Duration kReconnectWait = std::chrono::seconds(2);
 
 // A machine that is still starting may be very slow. By default the first step waits only for those
 // that are ready within a few seconds. It does not wait for a machine across a long link, which is
 // calibrated while the others train (Scheduler::may_be_planned).
 core::QuorumOptions quorum_of(const Options& options) {
-  constexpr Duration kTogether = std::chrono::seconds(3);
+  constexpr Duration kMaxGrace = std::chrono::seconds(3);
   core::QuorumOptions quorum = options.quorum;
   const bool wants_all = choices_of(options).wants_all_workers() || !options.takes_over;
   if (wants_all) return quorum;
-  quorum.grace = std::min(quorum.grace, kTogether);
+  quorum.grace = std::min(quorum.grace, kMaxGrace);
   quorum.max_round_trip = core::kLongRoundTrip;
   return quorum;
 }
@@ -44,7 +44,7 @@ bool Startup::is_early(WorkerId worker) const {
   if (begins(worker)) return false;
   if (run_.options.history.term == 0)
     return std::ranges::any_of(run_.machines.present_workers(), begins);
-  return run_.out.now() - began_ < kRegather &&
+  return run_.out.now() - began_ < kReconnectWait &&
          std::ranges::any_of(run_.liveness.awaited(), begins);
 }
 
@@ -55,10 +55,10 @@ bool Startup::awaits_a_machine() const {
 // After a takeover the run waits briefly for the workers of other hosts and the probes of their
 // links, so that all go on together and no replica has to be sent. It waits longer only for a
 // worker that is known to be running, or if the best replica may still be missing.
-bool Startup::has_regathered(bool is_ending) const {
+bool Startup::has_reconnected(bool is_ending) const {
   const std::vector<WorkerId> awaited = run_.liveness.awaited();
   const std::vector<WorkerId> present = run_.roster.present();
-  if (run_.out.now() - began_ < kRegather) {
+  if (run_.out.now() - began_ < kReconnectWait) {
     return awaited.empty() &&
            std::ranges::all_of(present, [&](WorkerId id) { return run_.links.is_known(id); });
   }
@@ -86,7 +86,8 @@ std::optional<core::Stop> Startup::advance(bool has_script, bool is_ending) {
   const Duration waited = run_.out.now() - began_;
   const bool is_first = run_.options.history.term == 0;
   const Duration limit = is_first ? timeouts.start : timeouts.silence;
-  if (has_script && (waited >= limit || (is_first ? awaited.empty() : has_regathered(is_ending)))) {
+  if (has_script &&
+      (waited >= limit || (is_first ? awaited.empty() : has_reconnected(is_ending)))) {
     // A worker can get a part of the first step once it has reported and its link is measured.
     is_over_ = quorum_.is_met(run_.out, [&](WorkerId worker) {
       const Member* const member = run_.roster.find(worker);
@@ -96,7 +97,7 @@ std::optional<core::Stop> Startup::advance(bool has_script, bool is_ending) {
   }
   std::vector<std::string> names;
   for (const WorkerId worker : awaited) names.push_back(to_string(worker_node(worker)));
-  if (waited >= timeouts.start && !run_.liveness.is_deserted()) {
+  if (waited >= timeouts.start && !run_.liveness.has_no_workers()) {
     return core::Stop{ExitCode::Failed,
                       cat("not all processes had connected after ", seconds_text(waited), ": ",
                           join(names), " missing; see logs/ of the run")};

@@ -28,7 +28,7 @@ class Startup {
   std::optional<core::Stop> advance(bool has_script, bool is_ending);
 
  private:
-  bool has_regathered(bool is_ending) const;
+  bool has_reconnected(bool is_ending) const;
 
   const RunState& run_;
   core::Quorum quorum_;

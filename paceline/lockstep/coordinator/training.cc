@@ -8,7 +8,7 @@ namespace paceline::lockstep {
 
 Training::Training(RunState& run, const protocol::Enroll& script, std::optional<Replica> first)
     : run_(run), job_(script, run), replication_{run, job_, {run, job_.script, std::move(first)}} {
-  run.progress.set_units(script.units);
+  run.progress.set_global_batch(script.global_batch);
   run.metrics.begin_phase(script);
   const std::optional<Replica>& resumed = replication_.snapshots.replica();
   if (run.options.history.term == 0 && resumed && !resumed->position.is_exact)
@@ -56,7 +56,7 @@ void Training::relay_evaluation(WorkerId from, const Payload& payload) {
   const WorkerId main = run_.roster.main();
   const auto takes_part = [&](WorkerId id) {
     const Member* const member = run_.roster.find(id);
-    if (member == nullptr || member->health != Health::Sound || member->is_quarantined)
+    if (member == nullptr || member->health != Health::Healthy || member->is_quarantined)
       return false;
     // The other scripts end before the evaluation that follows the last step.
     const bool has_trained = job_.plan.shares.contains(id) || member->has_ended();
@@ -100,7 +100,8 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   if (report.has_ended) rounds_.drop(worker);
   if (!job_.plan.shares.contains(worker) || rounds_.is_empty()) return;
   if (report.epoch > run_.progress.loop().epoch) rounds_.drain();
-  if (count_of(report.position.trained) / job_.script.units <= run_.progress.batches()) return;
+  if (count_of(report.position.trained) / job_.script.global_batch <= run_.progress.batches())
+    return;
   run_.move_to(report.position);
   rounds_.count_backlog(report.position);
   for (const auto& [id, other] : roster.all()) {
@@ -179,9 +180,9 @@ void Training::close_rounds() {
     rounds_.lose_work();
     wind_down(StopMode::Cancel);
   }
-  for (const WorkerId id : members_.follow_guard())
+  for (const WorkerId id : members_.apply_guard())
     scheduler_.expel(id, core::FailureCause::Outlier, {0, "its gradients were corrupt repeatedly"});
-  scheduler_.remove_dropouts();
+  scheduler_.remove_dropped();
 }
 
 // Goes on without the workers whose deadline has passed (membership/stragglers.h), unless the

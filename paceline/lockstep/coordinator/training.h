@@ -32,7 +32,7 @@ class Training {
   void tick();
   void wind_down(StopMode stop_mode);  // No round is assigned any more.
   void note_early_end();  // The main script has ended, and the run has its last replica.
-  bool secure(bool is_ok) { return barrier_.secure(stop_mode_ < StopMode::Cancel, is_ok); }
+  bool fetch_last(bool is_ok) { return barrier_.fetch_last(stop_mode_ < StopMode::Cancel, is_ok); }
 
  private:
   bool take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);

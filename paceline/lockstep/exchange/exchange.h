@@ -96,8 +96,8 @@ class Encoder {
 
   const Payload& bucket(std::uint32_t index) const { return buckets_[index]; }
 
-  // The header that is sent with each bucket. The caller sets its `norm`, `vote` and `is_pinned`
-  // before the last ready().
+  // The header that is sent with each bucket. The caller sets its `norm`, `flags` and
+  // `forbids_abort` before the last ready().
   protocol::Bucket head;
 
  private:

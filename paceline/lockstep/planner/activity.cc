@@ -7,8 +7,8 @@
 namespace paceline::lockstep {
 
 Activity next_activity(const Plan& plan, std::span<const Candidate> candidates, Needs needs) {
-  if (needs.readings == Needs::Readings::InSteps) return Activity::Audit;
-  if (needs.readings == Needs::Readings::InBackground) return Activity::BackgroundAudit;
+  if (needs.audit == Needs::Audit::InSteps) return Activity::Audit;
+  if (needs.audit == Needs::Audit::InBackground) return Activity::BackgroundAudit;
   if (needs.catch_up == Needs::CatchUp::Merge) return Activity::Broadcast;
   // Several workers exchange their gradients in any case.
   if (needs.catch_up == Needs::CatchUp::Gradients && plan.mode == protocol::Mode::Alone)

@@ -13,8 +13,8 @@ struct Candidate;
 
 // In the order of their priority.
 enum class Activity : std::uint8_t {
-  Audit,            // Some workers make readings, and the others take over their parts.
-  BackgroundAudit,  // One worker trains, while the others make readings in dry runs.
+  Audit,            // Some workers make audit passes, and the others take over their parts.
+  BackgroundAudit,  // One worker trains, while the others make audit passes in dry runs.
   Broadcast,        // One worker merges without a step, which brings its weights to joiners.
   FeedJournal,      // One worker trains, and sends its gradients for a straggler to replay.
   Trial,            // Real steps measure new workers, which get cautious shares.
@@ -26,7 +26,7 @@ struct ActivityRules {
   // hears about the plan. Otherwise the scheduler plans again before each round.
   bool is_typical;
   // The activity outlasts a short load peak, during which another plan seems better.
-  bool is_patient;
+  bool is_sticky;
 };
 
 constexpr ActivityRules rules_of(Activity activity) {
@@ -34,22 +34,22 @@ constexpr ActivityRules rules_of(Activity activity) {
     case Activity::Audit:
     case Activity::Broadcast:
     case Activity::Trial:
-      return {.is_typical = false, .is_patient = false};
+      return {.is_typical = false, .is_sticky = false};
     case Activity::FeedJournal:
-      return {.is_typical = true, .is_patient = false};
+      return {.is_typical = true, .is_sticky = false};
     case Activity::BackgroundAudit:
     case Activity::Train:
       break;
   }
-  return {.is_typical = true, .is_patient = true};
+  return {.is_typical = true, .is_sticky = true};
 }
 
 // What the audits and the workers that are behind need from the next rounds.
 struct Needs {
-  enum class Readings : std::uint8_t { None, InSteps, InBackground };
+  enum class Audit : std::uint8_t { None, InSteps, InBackground };
   enum class CatchUp : std::uint8_t { None, Gradients, Merge };
 
-  Readings readings = Readings::None;
+  Audit audit = Audit::None;
   CatchUp catch_up = CatchUp::None;
 };
 

@@ -19,9 +19,9 @@ TEST(Activities, TheMostUrgentOneComesNext) {
   EXPECT_EQ(next(), Activity::FeedJournal);
   needs.catch_up = Needs::CatchUp::Merge;
   EXPECT_EQ(next(), Activity::Broadcast);
-  needs.readings = Needs::Readings::InBackground;
+  needs.audit = Needs::Audit::InBackground;
   EXPECT_EQ(next(), Activity::BackgroundAudit);
-  needs.readings = Needs::Readings::InSteps;
+  needs.audit = Needs::Audit::InSteps;
   EXPECT_EQ(next(), Activity::Audit);
 }
 

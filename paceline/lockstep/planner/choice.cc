@@ -10,10 +10,10 @@ namespace {
 
 using protocol::Mode;
 
-constexpr double kNewShares = 1.03;  // Minimum speed-up for changing the shares.
+constexpr double kMinReshareGain = 1.03;  // Minimum speed-up for changing the shares.
 // Penalty on the number of workers, because each further one may stall, and needs audits. A plan
 // with twice as many workers must be 3% faster.
-constexpr double kCrowding = 0.04;
+constexpr double kSizePenalty = 0.04;
 constexpr std::size_t kTriedCounts = 32;
 
 Plan timed(const Estimator& estimator, Plan plan) {
@@ -31,12 +31,12 @@ std::optional<Plan> one_worker(const Estimator& estimator) {
 // Leaves out the slowest workers if they add next to nothing together. Their trial and their audits
 // would cost more than that. A small part may be mostly fixed time, so only a large one counts.
 Candidates helpful_workers(const Estimator& estimator) {
-  const std::uint64_t units = estimator.input.batch.samples;
+  const std::uint64_t global_batch = estimator.input.batch.samples;
   const auto speed = [&](const Candidate& worker) {
-    const bool is_known = worker.time && 4 * worker.largest_part >= units;
-    return is_known ? estimator.alone / worker.time->of(units) : 1;
+    const bool is_known = worker.time && 4 * worker.largest_part >= global_batch;
+    return is_known ? estimator.alone / worker.time->of(global_batch) : 1;
   };
-  const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kMinHelp; };
+  const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kMinSpeed; };
   Candidates workers = estimator.all;
   double help = 0;
   std::uint64_t capacity = 0;
@@ -44,7 +44,7 @@ Candidates helpful_workers(const Estimator& estimator) {
     help += is_slow(worker) ? speed(worker) : 0;
     capacity = std::max(capacity, is_slow(worker) ? 0 : worker.capacity);
   }
-  if (help < kMinHelp && capacity >= units) std::erase_if(workers, is_slow);
+  if (help < kMinSpeed && capacity >= global_batch) std::erase_if(workers, is_slow);
   return workers;
 }
 
@@ -86,11 +86,11 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     const double score = CostModel::of(plan.mode, estimator)->score(plan);
     const bool stays =
         plan.continues(current) && (score >= 1 || plan.mode == Mode::Alone || is_measuring);
-    const double crowding = std::pow(std::max(1.0, real(plan.shares.size()) / 2), kCrowding);
+    const double penalty = std::pow(std::max(1.0, real(plan.shares.size()) / 2), kSizePenalty);
     // A run that shares steps has already paid for sharing, so it takes further workers for a
     // smaller gain. Otherwise this threshold and the crowding together could exceed a tenth.
     const bool grows = current.shares.size() > 1 && plan.shares.size() > current.shares.size();
-    return score / crowding * (stays ? kMinGain : grows ? kMinGain / kNewShares : 1);
+    return score / penalty * (stays ? kMinGain : grows ? kMinGain / kMinReshareGain : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
   const auto model = CostModel::of(best.mode, estimator);
@@ -100,7 +100,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   // Samples of unequal cost make the times uncertain, and the shares must not follow that noise.
   const double noise = std::ranges::max(estimator.members(best), {}, &Candidate::noise).noise;
   if (kept && !resumes_every_step &&
-      model->score(best) < (kNewShares + noise / 2) * model->score(*kept))
+      model->score(best) < (kMinReshareGain + noise / 2) * model->score(*kept))
     best = *kept;
   if (needs_trial(best, estimator.all)) model->begin_trial(best);
   return timed(estimator, std::move(best));
@@ -122,7 +122,7 @@ std::optional<Plan> choose_together(const PlannerInput& input,
                                     std::span<const Candidate> candidates) {
   if (input.user.wants_all_workers()) return choose(input, candidates, {});
   Estimator estimator(input, candidates);
-  estimator.participation = Participation::Punctual;
+  estimator.participation = Participation::OnTime;
   return best_plan(estimator, {});
 }
 

@@ -182,7 +182,7 @@ TEST_F(Choice, AnIdleWorkerGetsTheReasonThatKeepsItOut) {
 TEST_F(Choice, WorkersShareWholeMicroBatches) {
   add(1);
   add(0.6);
-  input.batch = batching_of({.units = 16, .min_part = 4, .grain = 4}, {});
+  input.batch = batching_of({.global_batch = 16, .min_part = 4, .grain = 4}, {});
   EXPECT_THAT(shares_of(chosen()), ElementsAre(12, 4));
   EXPECT_THAT(reason(), HasSubstr("share the batches of each step"));
 }

@@ -69,15 +69,16 @@ Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candi
 // slow, its model has a large fixed time and almost no time per sample. That would predict a very
 // fast whole batch. So the estimate is limited by what the workers have shown (seconds_alone).
 sync::StepTime Estimator::time_of(const Candidate& worker) const {
-  const std::uint64_t units = input.batch.samples;
+  const std::uint64_t global_batch = input.batch.samples;
   if (!worker.time) {
-    const bool is_faster = worker.bound && kFarSlower * worker.bound->of(units) < alone;
-    return is_faster ? *worker.bound : sync::StepTime{0, alone / real(units)};
+    const bool is_faster = worker.bound && kFarSlower * worker.bound->of(global_batch) < alone;
+    return is_faster ? *worker.bound : sync::StepTime{0, alone / real(global_batch)};
   }
   const std::uint64_t part = worker.largest_part;
-  if (part == 0 || part >= units || worker.time->of(units) >= alone) return *worker.time;
+  if (part == 0 || part >= global_batch || worker.time->of(global_batch) >= alone)
+    return *worker.time;
   const double known = worker.time->of(part);
-  const double slope = std::min((alone - known) / real(units - part), known / real(part));
+  const double slope = std::min((alone - known) / real(global_batch - part), known / real(part));
   return {known - slope * real(part), slope};
 }
 
@@ -139,7 +140,7 @@ double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) cons
 
 double CostModel::score(const Plan& plan) const {
   const double speedup =
-      learning_speedup(plan, estimator_.alone / (step_seconds(plan) + upkeep(plan)));
+      learning_speedup(plan, estimator_.alone / (step_seconds(plan) + amortized_overhead(plan)));
   return after_changes(plan, speedup);
 }
 
@@ -181,7 +182,7 @@ double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const 
   const sync::StepTime time = estimator_.time_of(worker);
   const std::uint64_t share = plan.shares.at(worker.id);
   const bool has_slice =
-      share % input_.batch.grain != 0 && share < units_;  // It needs a pass of its own.
+      share % input_.batch.grain != 0 && share < global_batch_;  // It needs a pass of its own.
   return time.of(share) + (has_slice ? time.per_sample / 2 : 0);
 }
 
@@ -195,7 +196,7 @@ bool CostModel::covers_its_steps(const Plan& plan) const {
     if (!input_.batch.allows(share)) return false;
     covered += share;
   }
-  return covered == units_;
+  return covered == global_batch_;
 }
 
 bool CostModel::split(Plan& plan, std::span<const Candidate> workers, Participation participation,
@@ -238,7 +239,7 @@ Plan CostModel::with_old_sizes(Plan plan) const {
     covered += share = std::ranges::min(worker.resizes.sizes(), {}, distance);
     if (share > worker.capacity || !input_.batch.allows(share)) return plan;
   }
-  return covered == units_ && score(old) > score(plan) ? old : plan;
+  return covered == global_batch_ && score(old) > score(plan) ? old : plan;
 }
 
 Candidates CostModel::newcomers(const Plan& plan) const {
@@ -261,7 +262,7 @@ void CostModel::begin_trial(Plan& plan) const {
   });
   const std::uint64_t min_part = small_part(input_.batch, estimator_.all);
   std::map<WorkerId, std::uint64_t> shares;
-  std::uint64_t left = units_;
+  std::uint64_t left = global_batch_;
   const double deadline = (compute(plan) + estimator_.alone) / 2;
   for (const Candidate& worker : newcomers) {
     const double fits =

@@ -45,7 +45,7 @@ class CostModel {
   virtual std::optional<Plan> renew(Plan current) const = 0;
   virtual double step_seconds(const Plan& plan) const = 0;
   // Returns the average seconds that audits and the ends of epochs add to each step.
-  virtual double upkeep(const Plan&) const { return 0; }
+  virtual double amortized_overhead(const Plan&) const { return 0; }
   // Returns the seconds of one step without the network. `traffic` adds its copying and encoding.
   double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
   // Returns the expected speed-up of learning, less change_seconds().
@@ -75,7 +75,7 @@ class CostModel {
 
   const Estimator& estimator_;
   const PlannerInput& input_ = estimator_.input;
-  const std::uint64_t units_ = input_.batch.samples;
+  const std::uint64_t global_batch_ = input_.batch.samples;
 };
 
 }  // namespace paceline::lockstep

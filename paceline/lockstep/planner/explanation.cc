@@ -70,7 +70,7 @@ std::string synchronous_text(const Estimator& estimator, const Plan& plan) {
 }
 
 std::string merge_text(const Plan& plan) {
-  const auto [compression, bits, closing] = plan.encoding;
+  const auto [compression, bits, final_bits] = plan.encoding;
   const auto when = plan.steps == 1 ? " at every step" : cat(" after ", plan.steps, " local steps");
   if (compression != Compression::Sparse) return cat("merge", when);
   return cat("merge in ", fixed(bits, bits < 1 ? 2 : 1), " bits per weight", when);
@@ -78,7 +78,7 @@ std::string merge_text(const Plan& plan) {
 
 // Gives the times, and calls no worker slow. With a high fixed cost per step, an identical worker
 // also needs long for a small part.
-std::string small_part_text(const Estimator& estimator, WorkerId trainer) {
+std::string small_part_text(const Estimator& estimator, WorkerId reference) {
   const std::string whole = time_text(estimator.alone);
   constexpr const char* kFix = "; a larger batch (which changes the training)";
   if (estimator.alone < kShortStep)
@@ -87,7 +87,7 @@ std::string small_part_text(const Estimator& estimator, WorkerId trainer) {
   const std::uint64_t part = std::max(batch.min_part, batch.samples / 12);
   double seconds = HUGE_VAL;
   for (const Candidate& worker : estimator.all) {
-    if (worker.id == trainer) continue;
+    if (worker.id == reference) continue;
     const double overhead = estimator.overhead(worker, Traffic::Gradients);
     seconds = std::min(seconds, estimator.time_of(worker).of(part) + overhead);
   }
@@ -108,7 +108,7 @@ const char* cost_text(const Estimator& estimator, double step) {
 }
 
 // Says what would let a second worker help.
-std::string obstacle_text(Estimator estimator, WorkerId trainer) {
+std::string obstacle_text(Estimator estimator, WorkerId reference) {
   const PlannerInput& input = estimator.input;
   if (estimator.all.size() == 1) return "no other worker is there";
   if (input.is_indivisible()) return "its batch cannot be divided";
@@ -119,14 +119,14 @@ std::string obstacle_text(Estimator estimator, WorkerId trainer) {
     return 12 * share.second > 11 * input.batch.samples;
   };
   if (plans.empty() || std::ranges::any_of(plans.front().shares, is_nearly_all))
-    return small_part_text(estimator, trainer);
+    return small_part_text(estimator, reference);
   const Plan& plan = plans.front();
   if (gradients->compute(plan) * kMinGain > estimator.alone)
     return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
            "training) would help";
   const double step = gradients->step_seconds(plan);
   if (step * kMinGain < estimator.alone)
-    return cat(cost_text(estimator, step + gradients->upkeep(plan)),
+    return cat(cost_text(estimator, step + gradients->amortized_overhead(plan)),
                "; --split-batches on uses all workers");
   const bool may_merge = input.suits_merges && !input.user.is_exact;
   return cat("an exchange takes ", time_text(estimator.lossless_exchange(plan)),
@@ -142,20 +142,21 @@ std::string explain(const PlannerInput& input, std::span<const Candidate> candid
   if (plan.mode == protocol::Mode::Local) return split_text(estimator, plan, merge_text(plan));
   if (plan.mode != protocol::Mode::Alone)
     return split_text(estimator, plan, synchronous_text(estimator, plan));
-  const WorkerId trainer = plan.shares.begin()->first;
+  const WorkerId reference = plan.shares.begin()->first;
   std::string times;
   if (input.timed && candidates.size() > 1) {
     times = cat("a shared step took ", time_text(input.timed->shared), ", and a step alone ",
                 time_text(input.timed->alone), ", and ");
   }
-  return cat("worker ", trainer, " trains alone, because ", times,
-             obstacle_text(estimator, trainer));
+  return cat("worker ", reference, " trains alone, because ", times,
+             obstacle_text(estimator, reference));
 }
 
 std::string way_to_share(const protocol::Enroll& script, const UserChoices& user,
                          bool suits_servers) {
   // Each worker runs all batches of such a step. The script's own note names the missing line.
-  if (script.samples > script.units) return "let them share the batches that a step accumulates";
+  if (script.samples > script.global_batch)
+    return "let them share the batches that a step accumulates";
   if (!suits_servers || user.is_exact) return "accumulate gradients, which changes the training";
   // The parameter server makes no audits, so the user must tell it to keep the batches whole.
   return cat("accumulate gradients, or try --sync elastic_bsp --split-batches off",

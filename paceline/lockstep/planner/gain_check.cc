@@ -19,7 +19,7 @@ double GainCheck::shared_seconds() const {
 }
 
 double GainCheck::next_pause(double cost) const {
-  return std::max(2 * pause_, kPauseOverCost * cost);
+  return std::max(2 * pause_, kBackoffFactor * cost);
 }
 
 void GainCheck::record(Time now, double seconds, bool is_typical, Alone alone) {

@@ -42,12 +42,12 @@ class GradientModel final : public CostModel {
   // In a script's own loop, each worker validates after an epoch, and a slow worker takes longer.
   // The others wait for it, or they pay for a takeover, and lack its help until it is back. In an
   // audit of such a loop, the workers make a step without the one that has the largest part.
-  double upkeep(const Plan& plan) const override {
+  double amortized_overhead(const Plan& plan) const override {
     double delay = 0;
     double largest = 0;
     for (const Candidate& worker : estimator_.members(plan)) {
-      const double part = real(plan.shares.at(worker.id)) / real(units_);
-      const double without = 2 * worker.takeover_price + part * worker.epoch_delay;
+      const double part = real(plan.shares.at(worker.id)) / real(global_batch_);
+      const double without = 2 * worker.takeover_seconds + part * worker.epoch_delay;
       delay = std::max(delay, std::min(worker.epoch_delay, without));
       largest = std::max(largest, part);
     }
@@ -65,8 +65,8 @@ class AloneModel final : public CostModel {
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     std::optional<std::pair<double, Plan>> best;
     for (const Candidate& worker : workers) {
-      if (worker.capacity < units_) continue;
-      Plan plan{.mode = Mode::Alone, .shares = {{worker.id, units_}}};
+      if (worker.capacity < global_batch_) continue;
+      Plan plan{.mode = Mode::Alone, .shares = {{worker.id, global_batch_}}};
       const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
       // An unknown step may be long, and a machine that joins waits for the open rounds.
       plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
@@ -90,7 +90,7 @@ class MergeModel final : public CostModel {
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     Plan plan{.mode = Mode::Local};
-    if (!split(plan, workers, Participation::Punctual)) return {};
+    if (!split(plan, workers, Participation::OnTime)) return {};
     return {with_old_sizes(with_best_round(std::move(plan)))};
   }
 
@@ -134,7 +134,7 @@ class MergeModel final : public CostModel {
 
   double learning_speedup(const Plan& plan, double speedup) const override {
     if (speedup <= 1) return speedup;
-    const auto [compression, bits, closing] = plan.encoding;
+    const auto [compression, bits, final_bits] = plan.encoding;
     const double loss_per_step =
         kLossOfMerging + (compression == Compression::Sparse ? kLossOfOneBit / bits : 0);
     return speedup / (1 + loss_per_step * real(plan.steps) * (1 - 1 / speedup));

@@ -10,8 +10,8 @@
 
 namespace paceline::lockstep {
 
-// Bits per weight of a closing merge, after which a script validates or saves the model.
-inline constexpr double kClosingBits = 8.25;
+// Bits per weight of a final merge, after which a script validates or saves the model.
+inline constexpr double kFinalBits = 8.25;
 inline constexpr double kMinBits = 8.25 / 120;  // The codec has the multiples of this.
 
 // Seconds of a round in which one worker trains alone, unless one step takes longer.
@@ -51,10 +51,10 @@ struct Plan {
 };
 
 // Returns the bits of a merge that may take `seconds` longer than the plan's other ones.
-inline double closing_bits(const Plan& plan, double seconds) {
-  const auto [compression, bits, closing] = plan.encoding;
+inline double final_bits(const Plan& plan, double seconds) {
+  const auto [compression, bits, final_bits] = plan.encoding;
   if (compression != Compression::Sparse) return 0;
-  return std::min(kClosingBits, bits + seconds / std::max(plan.seconds_per_bit, 1e-12));
+  return std::min(kFinalBits, bits + seconds / std::max(plan.seconds_per_bit, 1e-12));
 }
 
 }  // namespace paceline::lockstep

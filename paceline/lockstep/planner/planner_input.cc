@@ -27,12 +27,15 @@ double median_or(std::vector<double> recent, double guess) {
 }  // namespace
 
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
-  const std::uint64_t min_part = std::min(std::max(script.min_part, rule.min_part), script.units);
-  const bool keeps_micro_batches = min_part == script.grain && script.units % script.grain == 0;
-  std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
+  const std::uint64_t min_part =
+      std::min(std::max(script.min_part, rule.min_part), script.global_batch);
+  const bool keeps_micro_batches =
+      min_part == script.grain && script.global_batch % script.grain == 0;
+  std::uint64_t multiple =
+      script.global_batch % rule.multiple == 0 ? rule.multiple : script.global_batch;
   if (keeps_micro_batches) multiple = std::lcm(multiple, script.grain);
-  return {script.units, (min_part + multiple - 1) / multiple * multiple, script.grain, multiple,
-          script.checked_batch > 1};
+  return {script.global_batch, (min_part + multiple - 1) / multiple * multiple, script.grain,
+          multiple, script.checked_batch > 1};
 }
 
 // `seconds` is the wait of the worker that came last. If that is a slow local worker, the remote

@@ -48,7 +48,7 @@ struct Candidate {
   sync::ResizeTimer resizes = {};
   std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
   double epoch_delay = 0;  // Seconds by which it begins an epoch later than the main worker.
-  double takeover_price = HUGE_VAL;  // Seconds that it costs to go on without it meanwhile.
+  double takeover_seconds = HUGE_VAL;  // Seconds that it costs to go on without it meanwhile.
 
   double seconds_to_take(std::uint64_t size) const {
     return std::ranges::count(resizes.sizes(), size) > 0 ? 0 : resizes.seconds();
@@ -89,9 +89,9 @@ class Corrections {
 
 // The workers that a plan must include.
 enum class Participation : std::uint8_t {
-  Useful,    // Only the workers that make the run faster.
-  Punctual,  // Each worker that can finish a small part without delaying the step.
-  All,       // Even a slow worker. Otherwise a load peak could leave it idle until a later trial.
+  Useful,  // Only the workers that make the run faster.
+  OnTime,  // Each worker that can finish a small part without delaying the step.
+  All,     // Even a slow worker. Otherwise a load peak could leave it idle until a later trial.
 };
 
 struct UserChoices {
@@ -103,7 +103,7 @@ struct UserChoices {
   std::optional<Compression> compression = {};  // If unset, the planner chooses.
 
   Participation participation() const {
-    if (merges) return Participation::Punctual;
+    if (merges) return Participation::OnTime;
     return forces_sharing || must_split ? Participation::All : Participation::Useful;
   }
   bool wants_all_workers() const { return participation() != Participation::Useful; }
@@ -123,7 +123,7 @@ struct PlannerInput {
   std::vector<core::Machine> machines = {};  // With only the aggregators that the run may use now.
   Backends backends = {};                    // Of torch.distributed, for synchronous steps.
   std::set<WorkerId> late = {};              // Workers that are expected back.
-  double audit_gap = HUGE_VAL;  // Steps between two audits whose readings replace parts of steps.
+  double audit_gap = HUGE_VAL;  // Steps between two audits whose passes replace parts of steps.
   bool suits_merges = true;     // False if merges would harm the script.
   bool may_share = true;        // False while the GainCheck pauses the sharing.
   std::optional<TimedSteps> timed = {};  // Set if sharing was slower than one worker.

@@ -19,7 +19,7 @@ TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
 
 TEST(Batching, AMeasuredMinimumRaisesTheSmallestPartAndKeepsOtherSizes) {
   protocol::Enroll script;
-  script.units = 32;
+  script.global_batch = 32;
   script.min_part = 2;
   EXPECT_TRUE(batching_of(script, {}).allows(5));
   EXPECT_FALSE(batching_of(script, {.min_part = 8}).allows(5));

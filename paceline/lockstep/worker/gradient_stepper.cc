@@ -55,14 +55,14 @@ void GradientStepper::measure(std::size_t offset, double weight) {
     open_.squares += gradient_.squares(std::max(offset, script_.layout.lossless()), end);
   open_.measured = offset == 0 ? 0 : script_.vector.size() - std::min(offset, end);
   if (offset > 0) return;
-  const double norm = script_.screen.ignore_expected_overflow(
+  const double norm = script_.norm_limit.ignore_expected_overflow(
       std::sqrt(std::exchange(open_.squares, 0)), assign().overflow.is_allowed);
   open_.encoder->head.norm = larger_norm(open_.encoder->head.norm, norm);
 }
 
 void GradientStepper::send(std::size_t offset, double weight) {
-  open_.encoder->head.is_pinned = step_->is_pinned;
-  open_.encoder->head.vote = open_.vote;
+  open_.encoder->head.forbids_abort = step_->forbids_abort;
+  open_.encoder->head.flags = open_.flags;
   open_.encoder->ready(gradient_, offset, weight, out_);
 }
 
@@ -80,10 +80,10 @@ void GradientStepper::offer(double weight, double norm) {
   out_.send(kCoordinator, protocol::Offer{.exchange = {assign().round, means_},
                                           .weight = weight,
                                           .steps = 1,
-                                          .norm = script_.screen.ignore_expected_overflow(
+                                          .norm = script_.norm_limit.ignore_expected_overflow(
                                               norm, assign().overflow.is_allowed),
-                                          .is_pinned = step_->is_pinned,
-                                          .vote = open_.vote});
+                                          .forbids_abort = step_->forbids_abort,
+                                          .flags = open_.flags});
 }
 
 // Only the first attempt of a round has a group.
@@ -93,11 +93,11 @@ void GradientStepper::gathered() {
 
 bool GradientStepper::has_outcome() const {
   if (assign().replay && means_ >= assign().replay->exchanges) return true;
-  return step_->is_void || is_abandoned_ || exchange_->committed(means_) != nullptr;
+  return step_->is_failed || is_abandoned_ || exchange_->committed(means_) != nullptr;
 }
 
 Outcome GradientStepper::await_mean() {
-  if (step_->is_void) return Outcome::Void;
+  if (step_->is_failed) return Outcome::Failed;
   if (!open_.waits_since) open_.waits_since = out_.now();
   exchange_->unpack_means(means_, gradient_);
   if (!has_outcome()) {
@@ -111,8 +111,8 @@ Outcome GradientStepper::await_mean() {
   mean_ = std::exchange(gradient_, new_gradient());
   const Time since = *std::exchange(open_, {}).waits_since;
   std::optional<RoundExchange::Committed> committed = exchange_->end(means_);
-  step_->is_void = !committed;
-  if (!committed) return Outcome::Void;
+  step_->is_failed = !committed;
+  if (!committed) return Outcome::Failed;
   pass_began_ = std::max(since, committed->arrived);
   step_->waited += pass_began_ - since;
   script_.commit = std::move(committed->commit);
@@ -124,7 +124,7 @@ Outcome GradientStepper::await_mean() {
 // The coordinator's guard has checked the gradients of a shared step already. So the worker only
 // records the norm that its optimizer gets, which DriftCheck compares between the workers.
 bool GradientStepper::may_apply(double norm) {
-  if (step_->is_void || is_abandoned_) return !step_->is_void;
+  if (step_->is_failed || is_abandoned_) return !step_->is_failed;
   if (!exchange_->has_peers()) return Stepper::may_apply(norm);
   note_applied(norm);
   return true;
@@ -144,8 +144,9 @@ void GradientStepper::end_work() {
 
 bool GradientStepper::end_step(std::vector<float> sample) {
   // The step does not count if the script has skipped a mean that the others have.
-  step_->is_void |= open_.has_begun() || (assign().replay && means_ < assign().replay->exchanges) ||
-                    exchange_->committed(means_) != nullptr;
+  step_->is_failed |= open_.has_begun() ||
+                      (assign().replay && means_ < assign().replay->exchanges) ||
+                      exchange_->committed(means_) != nullptr;
   mean_ = Gradient();
   return Stepper::end_step(std::move(sample));
 }

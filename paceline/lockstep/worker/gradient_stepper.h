@@ -8,7 +8,7 @@ namespace paceline::lockstep {
 enum class Outcome : std::uint8_t {
   Wait,
   Mean,    // The vector has the weighted mean, and ScriptState::commit describes it.
-  Void,    // There is no mean. The script makes no update, and aborts the step unless it is pinned.
+  Failed,  // There is no mean. The script makes no update, and aborts the step if it can.
   Resend,  // The collective has failed. The script gives the same gradient to ready().
 };
 
@@ -23,13 +23,13 @@ class GradientStepper final : public Stepper {
 
   Action begin_step() override;
 
-  // The script exchanges its vector after each backward pass. It calls ready() as Encoder::ready()
-  // says, and then await_mean() until that does not say Wait.
+  // After each backward pass the script calls set_flags(), then ready() as Encoder::ready() says,
+  // and then await_mean() until that does not say Wait.
   void ready(std::size_t offset, double weight);
   // As in Gradient. Returns false if the script must copy the tensor into the vector.
   bool lend(std::size_t offset, std::span<const float> tensor);
   const Gradient& mean() const { return mean_; }
-  void vote(const protocol::Vote& vote) { open_.vote = vote; }  // Before the vector is complete.
+  void set_flags(const protocol::StepFlags& flags) { open_.flags = flags; }
   bool has_outcome() const;
   Outcome await_mean();  // Drivers call it through ScriptLoop.
   // Returns true if the script all-reduces this exchange itself, in ScriptState::group. In place of
@@ -47,7 +47,7 @@ class GradientStepper final : public Stepper {
  private:
   struct OpenExchange {
     std::shared_ptr<Encoder> encoder;
-    protocol::Vote vote;
+    protocol::StepFlags flags;
     std::size_t measured = 0;  // Floats at the end of the vector that are in `squares`.
     double squares = 0;
     std::optional<Time> waits_since;

@@ -6,7 +6,7 @@ struct GradientStepperTest : WorkerFixture {
   void SetUp() override {
     receive(round(1, Mode::Synchronous));
     ASSERT_EQ(next(), Action::Train);
-    worker.rounds().gradient_step()->vote({.needs_resend = true});
+    worker.rounds().gradient_step()->set_flags({.needs_resend = true});
     worker.rounds().gradient_step()->ready(0, 1);
   }
 };
@@ -48,12 +48,12 @@ TEST_F(GradientStepperTest, NoStepIsShorterThanItsFloor) {
   EXPECT_EQ(worker.script().after_exchange, Duration{}) << "the wait for the floor is no work";
 }
 
-TEST_F(GradientStepperTest, AVoteCountsForOneExchange) {
+TEST_F(GradientStepperTest, StepFlagsCountForOneExchange) {
   commit(1, 5);
   worker.loop().await_mean();
   worker.rounds().gradient_step()->ready(0, 1);
-  EXPECT_TRUE(sent<protocol::Bucket>().at(0).vote.needs_resend);
-  EXPECT_FALSE(sent<protocol::Bucket>().at(1).vote.needs_resend);
+  EXPECT_TRUE(sent<protocol::Bucket>().at(0).flags.needs_resend);
+  EXPECT_FALSE(sent<protocol::Bucket>().at(1).flags.needs_resend);
 }
 
 }  // namespace paceline::lockstep::gradient_stepper_test

@@ -7,7 +7,7 @@ namespace paceline::lockstep {
 // Mode::Local. The script makes the round's steps by itself. The worker then pushes the change of
 // the model, and the script trains the next round until the mean corrects it (merger.h).
 //
-// A script that leaves its loop sends closing messages, which are larger, until a merge has one
+// A script that leaves its loop sends final messages, which are larger, until a merge has one
 // from each worker. So its model has what the others had not sent.
 //
 // Invariant: a committed merge reaches the script, even if the round is abandoned.

@@ -8,7 +8,7 @@ namespace {
 
 using Task = MergeTask::Kind;
 
-constexpr std::size_t kSpareMissedBytes = 64U << 20U;
+constexpr std::size_t kExtraMissedBytes = 64U << 20U;
 constexpr std::size_t kMissedBucketBytes = 256;  // without its payload
 
 // The first bucket says what the mean consists of.
@@ -37,7 +37,7 @@ bool shares_memory(const Delta& a, const Delta& b) {
 
 void Merger::reset(std::uint64_t id) {
   id_ = id;
-  closure = Closure::Closed;
+  residual = Residual::Flushed;
   tasks_.clear();
   unsent_.reset();
   missed_.clear();
@@ -46,7 +46,7 @@ void Merger::reset(std::uint64_t id) {
 
 void Merger::adopt(std::uint64_t id) {
   id_ = id;
-  closure = Closure::Closed;
+  residual = Residual::Flushed;
   unsent_.reset();
   tasks_.push_back({id == 0 ? Task::AdoptOrigin : Task::Adopt});
 }
@@ -73,7 +73,7 @@ bool Merger::take(const protocol::Merged& merged, const Payload& mean) {
   if (merged.format.begin > 0 && missed_.empty()) return true;
   missed_.push_back({merged.format, summands_of(merged.format, mean)});
   missed_bytes_ += kMissedBucketBytes + size_of(mean);
-  if (missed_bytes_ > layout_.size() * sizeof(float) + kSpareMissedBytes) {
+  if (missed_bytes_ > layout_.size() * sizeof(float) + kExtraMissedBytes) {
     id_ = 0;
   } else if (merged.to != 0) {
     tasks_.push_back({Task::MoveBase, terms_of(std::exchange(missed_, {}))});

@@ -51,12 +51,12 @@ class Merger {
   Merger(const Layout& layout, BufferPool& pool) : layout_(layout), pool_(pool) {}
 
   // Says how much of the workers' changes the last merge has left unsent.
-  enum class Closure : std::uint8_t {
-    Closed,  // As little as the link allows.
-    Open,
-    Wanted,  // Some workers have sent a closing message, and the others should follow.
+  enum class Residual : std::uint8_t {
+    Flushed,  // As little as the link allows.
+    Pending,
+    FlushWanted,  // Some workers have sent a final message, and the others should follow.
   };
-  Closure closure = Closure::Closed;
+  Residual residual = Residual::Flushed;
   double base_norm = 0;  // The script gives it with each task.
 
   std::uint64_t id() const { return id_; }  // 0 without a base.

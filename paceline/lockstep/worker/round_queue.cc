@@ -10,7 +10,7 @@ std::shared_ptr<Stepper> RoundQueue::make_stepper(const protocol::Assign& assign
   switch (assign.mode) {
     case protocol::Mode::Alone:
       exchanger_.forget_rounding_errors();
-      return std::make_shared<SoloStepper>(exchange, script_, out_);
+      return std::make_shared<AloneStepper>(exchange, script_, out_);
     case protocol::Mode::Synchronous:
       return std::make_shared<GradientStepper>(exchange, script_, out_);
     case protocol::Mode::Local:
@@ -146,7 +146,7 @@ protocol::Report RoundQueue::report() const {
   report.released = released();
   report.position = script_.position;
   report.base = script_.merger.id();
-  const auto& refusal = script_.screen.refusal;
+  const auto& refusal = script_.norm_limit.refusal;
   if (refusal && refusal->round <= report.released) report.refused_norm = refusal->norm;
   return report;
 }

@@ -49,7 +49,7 @@ TEST_F(RoundQueueTest, SurvivesCallsInAnyOrder) {
         if (auto* step = worker.rounds().step()) step->may_apply(1);
       },
       [&] {
-        if (auto* step = worker.rounds().step()) step->pin();
+        if (auto* step = worker.rounds().step()) step->forbid_abort();
       }};
   for (int i = 0; i < 100'000; ++i) {
     shared() = 0;

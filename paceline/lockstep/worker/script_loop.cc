@@ -22,12 +22,12 @@ void ScriptLoop::report() {
   report.until = loop_->until;
   report.sync_step = loop_->sync_step;
   report.has_ended = loop_->has_ended && rounds_.empty();
-  report.is_sound = loop_->is_sound;
+  report.is_valid = loop_->is_valid;
   const auto news = [](const protocol::Report& r) {
     return std::tie(r.finished, r.released, r.epoch, r.until, r.sync_step, r.has_ended);
   };
   if (reported_ && news(*reported_) == news(report)) return;
-  if (report.refused_norm) script_.screen.refusal.reset();
+  if (report.refused_norm) script_.norm_limit.refusal.reset();
   link_.out().send(kCoordinator, *(reported_ = std::move(report)));
 }
 
@@ -46,7 +46,7 @@ std::optional<Action> ScriptLoop::merge() {
 }
 
 // Returns what the script must do before anything else.
-std::optional<Action> ScriptLoop::duty() {
+std::optional<Action> ScriptLoop::pending_action() {
   if (link_.ending()) return Action::Over;
   if (doing_ != Action::Wait) return doing_;
   rounds_.withdraw_step();
@@ -80,7 +80,7 @@ Action ScriptLoop::restore(const Replica& replica, std::uint64_t round) {
 // Merges the local steps so far, and then abandons all rounds. It returns null when that is done.
 std::optional<Action> ScriptLoop::wind_down() {
   rounds_.cut();
-  if (const auto action = duty()) return action;
+  if (const auto action = pending_action()) return action;
   if (rounds_.has_unmerged_steps()) return Action::Wait;
   rounds_.abandon(0);
   return std::nullopt;
@@ -105,7 +105,7 @@ Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t 
   if (!is_over && !transfer_.has_delivery()) rounds_.release(orders_.roll_call);
   report();
   const bool is_flushed = !rounds_.empty() && rounds_.released() < orders_.flush;
-  if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
+  if (const auto action = is_flushed ? wind_down() : pending_action()) return answer(*action);
   if (const auto order = std::exchange(orders_.idle, std::nullopt); order && rounds_.empty()) {
     script_.assignment = {.rule = order->rule, .audit = order->audit};
     return answer(order->action);
@@ -126,7 +126,7 @@ Action ScriptLoop::flush() {
   return answer(rounds_.has_unmerged_steps() ? Action::Wait : Action::Return);
 }
 
-Action ScriptLoop::finish(bool is_sound) {
+Action ScriptLoop::finish(bool is_valid) {
   if (!loop_ || !loop_->has_ended) {
     // A script that fails while it loads weights has a mix of old and new ones, which nobody may
     // use.
@@ -137,10 +137,10 @@ Action ScriptLoop::finish(bool is_sound) {
       link_.stop(ExitCode::Failed, "the script has failed while it loaded the model");
     }
     doing_ = Action::Wait;
-    if (!is_sound) rounds_.abandon(0);
+    if (!is_valid) rounds_.abandon(0);
   }
   const Loop last = loop_.value_or(Loop{script_.position.epoch});
-  loop_ = {last.epoch, last.until, true, is_sound, last.sync_step};
+  loop_ = {last.epoch, last.until, true, is_valid, last.sync_step};
   rounds_.withdraw_step();
   return answer(wind_down().value_or(Action::Wait));
 }
@@ -173,9 +173,9 @@ void ScriptLoop::give_replica(Action snapshot, Replica replica) {
   }
   transfer_.give(snapshot, replica);
   if (!link_.wants_save() || snapshot != Action::Snapshot) return;
-  const std::optional<Replica>& spare = transfer_.spare();
-  if (spare && count_of(spare->position.trained) > count_of(replica.position.trained))
-    replica = *spare;
+  const std::optional<Replica>& backup = transfer_.backup();
+  if (backup && count_of(backup->position.trained) > count_of(replica.position.trained))
+    replica = *backup;
   link_.save({core::Save::When::Running, to_checkpoint(replica, options_.script, options_.seed)});
 }
 
@@ -183,7 +183,7 @@ void ScriptLoop::give_replica(Action snapshot, Replica replica) {
 
 Outcome ScriptLoop::await_mean() {
   GradientStepper* const step = rounds_.gradient_step();
-  return step ? step->await_mean() : Outcome::Void;
+  return step ? step->await_mean() : Outcome::Failed;
 }
 
 void ScriptLoop::end_step(std::vector<float> sample) {

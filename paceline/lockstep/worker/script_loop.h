@@ -24,7 +24,7 @@ class ScriptLoop {
  public:
   // An order for a script that has no round.
   struct IdleOrder {
-    Action action;  // Audit, Calibrate or SitOut.
+    Action action;  // Audit, Calibrate or Idle.
     protocol::PartRule rule;
     protocol::Audit audit;
   };
@@ -50,10 +50,10 @@ class ScriptLoop {
   // The script has left its loop early. This merges its local steps.
   Action flush();
   // The script has ended. Its replica stays available until Over.
-  Action finish(bool is_sound);
+  Action finish(bool is_valid);
   // Like finish(), for a script that stays in case the main script begins another training, such as
   // the next fold. It then answers Return.
-  Action linger(bool is_sound) { return orders_.wake ? Action::Return : finish(is_sound); }
+  Action linger(bool is_valid) { return orders_.wake ? Action::Return : finish(is_valid); }
   // Only a snapshot has an argument.
   // `base` is 1 if the model equals the script's base.
   void done(Replica snapshot = {});
@@ -68,7 +68,7 @@ class ScriptLoop {
   Outcome await_mean();
   // `sample` has the same few weights on all workers, or is empty.
   void end_step(std::vector<float> sample = {});
-  // The script has undone the step, after Void or a refusal. The run assigns the step again.
+  // The script has undone a failed or refused step. The run assigns the step again.
   void abort_step();
 
   // ---- for the Worker
@@ -82,13 +82,13 @@ class ScriptLoop {
     std::uint64_t epoch = 0;
     std::uint64_t until = 0;
     bool has_ended = false;
-    bool is_sound = true;
+    bool is_valid = true;
     std::uint64_t sync_step = 0;
   };
 
   Time now() const { return link_.out().now(); }
   std::optional<Action> merge();
-  std::optional<Action> duty();
+  std::optional<Action> pending_action();
   std::optional<Action> wind_down();
   Action answer(Action action);
   Action restore(const Replica& replica, std::uint64_t round);

@@ -8,8 +8,8 @@
 
 #include "paceline/base/random.h"
 #include "paceline/lockstep/replica.h"
-#include "paceline/lockstep/worker/gradient_screen.h"
 #include "paceline/lockstep/worker/merger.h"
+#include "paceline/lockstep/worker/norm_limit.h"
 
 namespace paceline::lockstep {
 
@@ -27,7 +27,7 @@ enum class Action : std::uint8_t {
   BriefSnapshot,   // It calls done() with the essential part of its state.
   ResultSnapshot,  // The same with its model.
   Calibrate,       // It only times the tasks of Assignment::audit, without changing anything.
-  SitOut,          // It notes Assignment::rule, and asks again.
+  Idle,            // It notes Assignment::rule, and asks again.
 };
 
 constexpr bool is_snapshot(Action action) {
@@ -49,7 +49,7 @@ struct Assignment {
   protocol::Mode mode = protocol::Mode::Alone;
   bool is_extra = false;     // It trains the backlog. Neither the step nor a schedule moves on.
   Ranges parts;              // May be empty.
-  bool is_screened = false;  // The script calls may_apply().
+  bool checks_norm = false;  // The script calls may_apply().
   bool has_scaler = false;   // As in protocol::Overflow.
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
@@ -63,7 +63,7 @@ struct Assignment {
 // describes it.
 struct ScriptState {
   ScriptState(const protocol::Enroll& script, BufferPool& pool)
-      : units(script.units),
+      : global_batch(script.global_batch),
         last_step(script.last_step),
         is_open_ended(script.epoch_steps == 0),
         has_short_steps(script.samples == 0 && script.epoch_steps > 1),
@@ -85,7 +85,7 @@ struct ScriptState {
     for (const protocol::Range& range : trained) add(position.trained, range);
   }
 
-  const std::uint64_t units;
+  const std::uint64_t global_batch;
   const std::uint64_t last_step;  // As in protocol::Enroll.
   const bool is_open_ended;       // The script finds the end of an epoch only when it gets there.
   const bool has_short_steps;     // An epoch's last step may have fewer samples than the others.
@@ -108,7 +108,7 @@ struct ScriptState {
   std::uint64_t busy_group = 0;
   Merger merger;
   BaseRole base_role = BaseRole::None;
-  GradientScreen screen;
+  NormLimit norm_limit;
   Time step_ended{};
   Duration after_exchange{};  // The script's time after its last mean.
 };

@@ -22,8 +22,8 @@ bool StateTransfer::take(const protocol::Chunk& chunk, const Payload& payload) {
   }
   if (!incoming_->take(chunk, payload, out_)) return false;
   if (!incoming_->is_done() || has_delivery()) return true;
-  spare_ = std::exchange(incoming_, std::nullopt)->replica();
-  out_.send(kCoordinator, protocol::Spare{spare_->position});
+  backup_ = std::exchange(incoming_, std::nullopt)->replica();
+  out_.send(kCoordinator, protocol::Spare{backup_->position});
   return true;
 }
 
@@ -32,18 +32,18 @@ void StateTransfer::take(const protocol::ChunksTaken& taken) {
   if (outgoing_ && outgoing_->is_done()) outgoing_.reset();
 }
 
-// If the spare is gone, the message that says so is on its way.
+// If the backup is gone, the message that says so is on its way.
 void StateTransfer::take(const protocol::FetchReplica& fetch) {
-  const bool is_spare = fetch.kind == protocol::FetchReplica::Kind::Spare;
+  const bool is_spare = fetch.kind == protocol::FetchReplica::Kind::Backup;
   fetch_ = is_spare ? std::nullopt : std::optional(fetch);
-  if (is_spare && spare_) {
+  if (is_spare && backup_) {
     outgoing_ =
-        send_replica(kCoordinator, fetch.number, std::nullopt, *spare_, fetch.window_bytes, out_);
+        send_replica(kCoordinator, fetch.number, std::nullopt, *backup_, fetch.window_bytes, out_);
   }
 }
 
-void StateTransfer::drop_spare() {
-  spare_.reset();
+void StateTransfer::drop_backup() {
+  backup_.reset();
   if (!has_delivery()) incoming_.reset();
   out_.send(kCoordinator, protocol::Spare{});
 }

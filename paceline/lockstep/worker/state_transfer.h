@@ -9,9 +9,9 @@
 namespace paceline::lockstep {
 
 // Moves replicas between a worker and its coordinator, while the script does something else. It
-// also keeps the worker's spare (protocol::Spare).
+// also keeps the worker's backup (protocol::Spare).
 //
-// Invariants: (1) the script gets a replica whole or not at all; (2) only the spare outlives a
+// Invariants: (1) the script gets a replica whole or not at all; (2) only the backup outlives a
 // link.
 class StateTransfer {
  public:
@@ -25,7 +25,7 @@ class StateTransfer {
   bool take(const protocol::Chunk& chunk, const Payload& payload);
   void take(const protocol::ChunksTaken& taken);
   void take(const protocol::FetchReplica& fetch);
-  void drop_spare();
+  void drop_backup();
 
   std::optional<Action> wanted_snapshot() const;
   void give(Action snapshot, Replica replica);  // Sends the replica if it has all that is wanted.
@@ -37,7 +37,7 @@ class StateTransfer {
   // The script must load a replica before it does anything else.
   bool has_delivery() const { return incoming_ && incoming_->load_round(); }
   std::optional<Delivery> hand_over();  // Null while the replica is in flight.
-  const std::optional<Replica>& spare() const { return spare_; }
+  const std::optional<Replica>& backup() const { return backup_; }
 
  private:
   std::uint64_t model_bytes_;
@@ -46,7 +46,7 @@ class StateTransfer {
   std::optional<protocol::FetchReplica> fetch_;
   std::optional<core::Sender> outgoing_;
   std::optional<IncomingReplica> incoming_;
-  std::optional<Replica> spare_;
+  std::optional<Replica> backup_;
 };
 
 }  // namespace paceline::lockstep

@@ -4,7 +4,7 @@ namespace paceline::lockstep::state_transfer_test {
 
 using StateTransferTest = WorkerFixture;
 
-TEST_F(StateTransferTest, OnlyTheSpareOutlivesALink) {
+TEST_F(StateTransferTest, OnlyTheBackupOutlivesALink) {
   core::Outputs transfer;
   core::Outbox out;
   out.begin({}, transfer);

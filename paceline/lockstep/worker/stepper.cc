@@ -18,7 +18,7 @@ Action Stepper::begin_step() {
   assignment = {.step = script_.position.step,
                 .mode = round.mode,
                 .is_extra = round.is_extra,
-                .is_screened = round.limit.has_value(),
+                .checks_norm = round.limit.has_value(),
                 .has_scaler = round.overflow.has_scaler,
                 .is_replay = round.replay.has_value(),
                 .rule = round.rule,
@@ -33,33 +33,33 @@ Action Stepper::begin_step() {
 
 // Only the limit protects a worker that may make the step before or without the others.
 bool Stepper::may_apply(double norm) {
-  if (step_->is_void) return false;
-  const double limit = script_.screen.limit(assign().limit.value_or(0));
+  if (step_->is_failed) return false;
+  const double limit = script_.norm_limit.limit(assign().limit.value_or(0));
   // The round no longer counts, but a barrier may still choose this replica as the best one. So the
   // limit must protect it too.
   if (is_abandoned_) {
-    step_->is_void = !(norm <= limit);
-    return !step_->is_void;
+    step_->is_failed = !(norm <= limit);
+    return !step_->is_failed;
   }
-  norm = script_.screen.ignore_expected_overflow(norm, assign().overflow.is_allowed);
+  norm = script_.norm_limit.ignore_expected_overflow(norm, assign().overflow.is_allowed);
   const Assignment& assignment = script_.assignment;
   const double share =
-      static_cast<double>(count_of(assignment.parts)) / static_cast<double>(script_.units);
-  step_->is_void =
+      static_cast<double>(count_of(assignment.parts)) / static_cast<double>(script_.global_batch);
+  step_->is_failed =
       limit > 0 && !(norm * (assignment.is_replay ? 1 : std::min(share, 1.0)) <= limit);
-  if (step_->is_void) script_.screen.refusal = {assign().round, norm};
-  if (!step_->is_void) note_applied(norm);
-  return !step_->is_void;
+  if (step_->is_failed) script_.norm_limit.refusal = {assign().round, norm};
+  if (!step_->is_failed) note_applied(norm);
+  return !step_->is_failed;
 }
 
 void Stepper::note_applied(double norm) {
   largest_norm_ = larger_norm(largest_norm_, norm);
-  script_.screen.note_applied(norm);
+  script_.norm_limit.note_applied(norm);
 }
 
-Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
-  return from_seconds(to_seconds(of_a_batch) * static_cast<double>(units) /
-                      static_cast<double>(script_.units));
+Duration Stepper::share_of(Duration of_a_batch, std::uint64_t positions) const {
+  return from_seconds(to_seconds(of_a_batch) * static_cast<double>(positions) /
+                      static_cast<double>(script_.global_batch));
 }
 
 // The floor covers the time that end_step() measures. A step that seemed shorter would make an
@@ -67,7 +67,7 @@ Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
 // earlier by the time that this work took in the last step.
 Time Stepper::floor(Duration of_a_batch, bool is_in_exchange) const {
   const Time end =
-      step_->began + step_->waited + step_->overhead + share_of(of_a_batch, step_->units);
+      step_->began + step_->waited + step_->overhead + share_of(of_a_batch, step_->positions);
   return is_in_exchange ? end - script_.after_exchange : end;
 }
 
@@ -88,9 +88,10 @@ bool Stepper::end_step(std::vector<float> sample) {
   if (!assignment.is_extra) script_.position.step = assignment.step + 1;
   script_.make_private();
   const bool is_exact =
-      !step.is_void && record_step({{assignment.step * script_.units, script_.units}});
+      !step.is_failed &&
+      record_step({{assignment.step * script_.global_batch, script_.global_batch}});
   script_.position.is_exact &= is_exact;
-  if (step.is_void || is_abandoned_) return false;
+  if (step.is_failed || is_abandoned_) return false;
   ++passed_;
   overhead_ += step.overhead;
   exchange_time_ = step.waited;
@@ -98,7 +99,7 @@ bool Stepper::end_step(std::vector<float> sample) {
   round_time_ += took;
   // A short step would make the worker seem faster than it is.
   if (!script_.has_short_steps || assignment.step + 1 != script_.epoch_end)
-    times_.emplace_back(took, step.units);
+    times_.emplace_back(took, step.positions);
   sample_ = std::move(sample);
   return true;
 }
@@ -108,10 +109,11 @@ bool Stepper::withdraw_step() {
   return true;
 }
 
-// A pinned step may have changed the replica. So it counts, and its samples are in the backlog.
+// A step that forbids an abort counts, since it may have changed the replica. Its samples go into
+// the backlog.
 void Stepper::abort_step() {
-  step_->is_void = true;
-  if (step_->is_pinned) end_step({});
+  step_->is_failed = true;
+  if (step_->forbids_abort) end_step({});
   script_.step_ended = out_.now();
   step_.reset();
 }
@@ -126,13 +128,13 @@ protocol::Report Stepper::report() {
   report.round_nanoseconds = nanoseconds(round_time_);
   if (times_.empty()) return report;
   std::ranges::sort(times_);
-  const auto [took, units] = times_[(times_.size() - 1) / 2];
-  report.units = units;
+  const auto [took, positions] = times_[(times_.size() - 1) / 2];
+  report.positions = positions;
   report.step_nanoseconds = nanoseconds(took);
   return report;
 }
 
-Action SoloStepper::begin_step() {
+Action AloneStepper::begin_step() {
   if (!script_.merger.return_unsent()) return Stepper::begin_step();
   script_.position.weights = script_.ids.next();
   return Action::Merge;

@@ -14,7 +14,7 @@ namespace paceline::lockstep {
 //
 // Invariants:
 //   (1) one step is open at most, and none begins in a round that is over or abandoned;
-//   (2) an aborted step leaves the position as it was, unless it is pinned.
+//   (2) an aborted step leaves the position as it was, unless it has called forbid_abort().
 class Stepper {
  public:
   Stepper(std::shared_ptr<RoundExchange> exchange, ScriptState& script, core::Outbox& out)
@@ -32,12 +32,12 @@ class Stepper {
   virtual Action begin_step();  // Returns Train or Merge.
 
   // ---- in a step
-  // If Assignment::is_screened, the script gives the norm of its gradient before each update, and
+  // If Assignment::checks_norm, the script gives the norm of its gradient before each update, and
   // without an exchange also after the backward pass. Returns false if the script ends the step
   // without an update.
   virtual bool may_apply(double norm);
   // The script can no longer undo the step. It calls this before an update at the latest.
-  void pin() { step_->is_pinned = true; }
+  void forbid_abort() { step_->forbids_abort = true; }
   // A driver that emulates a slow machine delays the exchange of a complete gradient, and
   // end_step(), until this time. A part takes its share of the minimum time for a whole batch.
   Time floor(Duration of_a_batch, bool is_in_exchange) const;
@@ -50,17 +50,17 @@ class Stepper {
  protected:
   struct Step {
     Time began;
-    std::uint64_t units;  // Positions that the step's time stands for.
+    std::uint64_t positions;  // The step's time stands for these.
     Duration waited{};
     Duration overhead{};
-    bool is_void = false;
-    bool is_pinned = false;
+    bool is_failed = false;
+    bool forbids_abort = false;
   };
 
   // Adds a step that counts to the position. Returns whether it has trained just `batch`.
   virtual bool record_step(const Ranges& batch);
   void note_applied(double norm);
-  Duration share_of(Duration of_a_batch, std::uint64_t units) const;
+  Duration share_of(Duration of_a_batch, std::uint64_t positions) const;
 
   std::shared_ptr<RoundExchange> exchange_;
   ScriptState& script_;
@@ -80,7 +80,7 @@ class Stepper {
 };
 
 // Mode::Alone. The script first gets back the change that earlier merges have not sent.
-class SoloStepper final : public Stepper {
+class AloneStepper final : public Stepper {
  public:
   using Stepper::Stepper;
   Action begin_step() override;

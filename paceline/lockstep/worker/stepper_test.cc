@@ -4,7 +4,7 @@ namespace paceline::lockstep::stepper_test {
 
 using StepperTest = WorkerFixture;
 
-TEST_F(StepperTest, AnAbortedStepCountsOnlyIfItIsPinned) {
+TEST_F(StepperTest, AnAbortedStepCountsOnlyIfItForbidsAborts) {
   protocol::Assign assign = round(1, Mode::Alone);
   const protocol::Position before = position();
   receive(assign);
@@ -14,13 +14,13 @@ TEST_F(StepperTest, AnAbortedStepCountsOnlyIfItIsPinned) {
   ++assign.round;
   receive(assign);
   ASSERT_EQ(next(), Action::Train);
-  worker.rounds().step()->pin();
+  worker.rounds().step()->forbid_abort();
   worker.loop().abort_step();
   EXPECT_EQ(position().step, 1U);
   EXPECT_TRUE(position().trained.empty() && !position().is_exact);
 }
 
-TEST_F(StepperTest, TheScreenExcusesElevenOverflowsAndReportsTheNext) {
+TEST_F(StepperTest, TheNormLimitExcusesElevenOverflowsAndReportsTheNext) {
   protocol::Assign assign = round(1, Mode::Alone);
   assign.limit = 10;
   assign.overflow.is_allowed = true;

@@ -31,7 +31,7 @@ void Worker::begin_phase(protocol::Enroll next) {
   protocol::Position& position = parts->script.position = script().position;
   if (!is_same_training) {
     position = {.step = position.step, .is_exact = position.is_exact};
-    add(position.trained, {0, position.step * options.script.units});
+    add(position.trained, {0, position.step * options.script.global_batch});
   }
   parts->script.make_private();
   parts->script.is_behind = is_same_training && script().is_behind;
@@ -42,7 +42,7 @@ void Worker::begin_phase(protocol::Enroll next) {
 
 void Worker::on(const core::PeerUp& up) {
   if (up.node != kCoordinator) return phase_->exchanger.link_up(up.node);
-  link_.on_up(phase_->options.script, phase_->transfer.spare());
+  link_.on_up(phase_->options.script, phase_->transfer.backup());
 }
 
 void Worker::on(const core::PeerDown& down) {
@@ -63,7 +63,7 @@ void Worker::on(const core::TimerFired& fired) {
 }
 
 void Worker::on(const core::StopRequested& request) {
-  const bool has_progress = script().position.step > 0 || phase_->transfer.spare();
+  const bool has_progress = script().position.step > 0 || phase_->transfer.backup();
   if (request.saves_cache && has_progress) link_.request_save();
   link_.request_stop(request);
 }
@@ -116,7 +116,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
         orders.idle = {Action::Calibrate, order.rule, {.tasks = order.tasks}};
       },
       [&](const protocol::SitOut& order) {
-        orders.idle = {Action::SitOut, order.rule, {}};
+        orders.idle = {Action::Idle, order.rule, {}};
       },
       [&](const protocol::EpochOver& over) { orders.over = over; },
       [&](const protocol::ReplicaOffer& offer) {
@@ -128,7 +128,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       },
       [&](const protocol::FetchReplica& fetch) { transfer.take(fetch); },
       [&](const protocol::ChunksTaken& taken) { transfer.take(taken); },
-      [&](const protocol::DropSpare&) { transfer.drop_spare(); },
+      [&](const protocol::DropSpare&) { transfer.drop_backup(); },
       [&](const protocol::Decisions&) { link_.receive_decisions(payload); },
       [&](const protocol::SharedEvaluation&) { link_.receive_evaluation(payload); },
       [&](const protocol::Probe& probe) { link_.out().send(kCoordinator, probe, payload); },

@@ -21,19 +21,19 @@ void WorkerLink::connect(const std::string& coordinator) {
   out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kHeartbeat});
 }
 
-void WorkerLink::on_up(const protocol::Enroll& script, const std::optional<Replica>& spare) {
+void WorkerLink::on_up(const protocol::Enroll& script, const std::optional<Replica>& backup) {
   is_up_ = true;
   unanswered_ = 0;
-  enroll(script, spare);
+  enroll(script, backup);
 }
 
-void WorkerLink::enroll(const protocol::Enroll& script, const std::optional<Replica>& spare) {
+void WorkerLink::enroll(const protocol::Enroll& script, const std::optional<Replica>& backup) {
   PACELINE_CHECK(!ending_, "a worker that has stopped stays out of the run");
   if (!script.phase.is_first()) ++unanswered_;
   out_.send(kCoordinator, script);
   for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
   if (decisions_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);
-  if (spare) out_.send(kCoordinator, protocol::Spare{spare->position});
+  if (backup) out_.send(kCoordinator, protocol::Spare{backup->position});
   if (leaving_) out_.send(kCoordinator, protocol::Goodbye{});
 }
 

@@ -27,7 +27,7 @@ class WorkerLink {
   core::Outputs take_outputs() { return std::exchange(outputs_, {}); }
 
   void connect(const std::string& coordinator);
-  void on_up(const protocol::Enroll& script, const std::optional<Replica>& spare);
+  void on_up(const protocol::Enroll& script, const std::optional<Replica>& backup);
   void begin_phase(const protocol::Enroll& script, bool is_same_training);
   void on_down(const std::string& why);
   void tick();
@@ -58,7 +58,7 @@ class WorkerLink {
   const std::optional<core::Stop>& ending() const { return ending_; }
 
  private:
-  void enroll(const protocol::Enroll& script, const std::optional<Replica>& spare);
+  void enroll(const protocol::Enroll& script, const std::optional<Replica>& backup);
 
   core::Outputs outputs_;
   core::Outbox out_;

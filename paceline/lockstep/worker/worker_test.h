@@ -51,7 +51,7 @@ struct WorkerFixture : ::testing::Test {
   const protocol::Position& position() const { return worker.script().position; }
 
   HeapPool pool;
-  protocol::Enroll script{.tensors = {{"w", {1}}}, .units = 2, .epoch_steps = 100};
+  protocol::Enroll script{.tensors = {{"w", {1}}}, .global_batch = 2, .epoch_steps = 100};
   Worker worker{{.script = script}, pool};
   core::Outputs outputs;
 };

@@ -242,8 +242,8 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
 std::optional<std::uint64_t> samples_missing(const core::RunStats& stats) {
   if (!stats.lockstep) return std::nullopt;
   const core::LockstepStats& lockstep = *stats.lockstep;
-  return lockstep.samples > 0 && lockstep.units > 0
-             ? lockstep.backlog * lockstep.samples / lockstep.units
+  return lockstep.samples > 0 && lockstep.global_batch > 0
+             ? lockstep.backlog * lockstep.samples / lockstep.global_batch
              : lockstep.backlog;
 }
 

@@ -222,8 +222,11 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
             "at most 1.50x (estimated, vs. the fastest machine alone)")
       << "speeds of 1 and 1/2 allow no more";
 
-  stats.lockstep = {
-      .mode = protocol::Mode::Synchronous, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};
+  stats.lockstep = {.mode = protocol::Mode::Synchronous,
+                    .speedup = 1.5,
+                    .global_batch = 8,
+                    .samples = 8,
+                    .backlog = 3};
   stats.workers = {{.share = 6, .applied = {.samples = 70}},
                    {.share = 2, .applied = {.samples = 30}},
                    {.state = core::WorkerStats::State::Idle}};

@@ -35,7 +35,7 @@ struct Merging : ::testing::TestWithParam<std::uint32_t> {
     return outcome;
   }
 
-  lockstep::Setup setup{.program = {.units = 24,
+  lockstep::Setup setup{.program = {.global_batch = 24,
                                     .steps = 200,
                                     .epoch_steps = 200,
                                     .counts = false,

@@ -15,7 +15,7 @@ using std::chrono::milliseconds;
 using ::testing::ElementsAre;
 using ::testing::HasSubstr;
 
-constexpr std::uint64_t kUnits = 12;
+constexpr std::uint64_t kGlobalBatch = 12;
 constexpr std::uint64_t kStepsPerSetting = 12;
 constexpr std::uint64_t kSteps = 3 * kStepsPerSetting;
 constexpr std::uint64_t kFloats = 1000;
@@ -34,7 +34,7 @@ class SteepLearner final : public Learner {
     if (parts.empty()) return;
     std::ranges::copy(direction_, gradient.begin());
     stir(gradient, parts[0].begin, 0.02F);
-    const float scale = scale_at(parts[0].begin / kUnits);
+    const float scale = scale_at(parts[0].begin / kGlobalBatch);
     for (float& value : gradient) value *= scale;
   }
   void update(Model& model, std::span<const float> gradient, double, std::uint64_t step) override {
@@ -97,7 +97,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
       if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;
       // A merge weights the unsent changes of earlier steps by the present shares.
       if (plan && plan->mode == Mode::Local) {
-        for (auto& [worker, share] : plan->shares) share = kUnits / plan->shares.size();
+        for (auto& [worker, share] : plan->shares) share = kGlobalBatch / plan->shares.size();
       }
       return plan;
     };
@@ -135,9 +135,10 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
   }
 
   HeapPool pool;
-  lockstep::Setup setup{.program = {.units = kUnits, .steps = kSteps, .epoch_steps = kSteps}};
+  lockstep::Setup setup{
+      .program = {.global_batch = kGlobalBatch, .steps = kSteps, .epoch_steps = kSteps}};
   SteepLearner learner;
-  double bits = paceline::lockstep::kClosingBits;
+  double bits = paceline::lockstep::kFinalBits;
   std::vector<Setting> settings;  // The settings of the last run, in their order.
   core::Checkpoint saved;
   unsigned refusals = 0;
@@ -177,7 +178,7 @@ TEST_P(Modes, TheSavedModelHasTheUnsentChangesAfterAnySuddenEnd) {
           {.kind = Fault::Kind::Stop, .node = kCoordinator, .at = Time(milliseconds(30'000))}};
     train(kSparse, kSparse);
     const auto replica = paceline::lockstep::from_checkpoint(
-        saved, {.tensors = learner.tensors(), .units = kUnits, .epoch_steps = kSteps});
+        saved, {.tensors = learner.tensors(), .global_batch = kGlobalBatch, .epoch_steps = kSteps});
     EXPECT_GT(std::exchange(learner.distance, 0), 3) << end;
     learner.check(floats(replica.value().model), replica->position);
     EXPECT_LT(learner.distance, 2) << end;  // The timed whole step counts only by its share.

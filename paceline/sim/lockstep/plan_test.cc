@@ -45,7 +45,7 @@ struct Planning : ::testing::Test {
   }
 
   lockstep::Setup setup{.run = {.compression = Compression::Sparse},  // Only merges use it.
-                        .program = {.units = 64,
+                        .program = {.global_batch = 64,
                                     .steps = 200,
                                     .counts = false,
                                     .padding = kFloats,
@@ -102,7 +102,7 @@ TEST_F(Planning, SixteenHostsWaitForOnlyOneWholeBatch) {
   const Outcome outcome = train(0.005, {}, 16);
   EXPECT_EQ(outcome.steps[15], 300U);
   EXPECT_GE(outcome.stats.lockstep->audits.passed, 3U);
-  EXPECT_EQ(outcome.stats.lockstep->audits.doubt, "");
+  EXPECT_EQ(outcome.stats.lockstep->audits.warning, "");
   std::vector<std::size_t> slow_steps;
   for (std::size_t step = 1; step < 100; ++step) {
     if (outcome.reached[step + 1] - outcome.reached[step] > milliseconds(400))
@@ -117,7 +117,7 @@ struct Load : Planning {
   // Returns the run's time over that of equal shares.
   double relative_time(Duration period) {
     setup.program.steps = setup.program.epoch_steps = 600;
-    setup.program.units = 24;
+    setup.program.global_batch = 24;
     setup.cluster.speeds.assign(4, {.step = milliseconds(300), .jitter = 0.02});
     Rng rng(1);
     for (Speed& speed : setup.cluster.speeds) {
@@ -162,7 +162,7 @@ TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
 struct Epochs : Planning {
   Epochs() {
     setup.program.names_last_step = false;
-    setup.program.effort = {.reading = 2, .dummy = 2};
+    setup.program.effort = {.audit_pass = 2, .dummy = 2};
     setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(3)}};
   }
   // Returns the run's time over that of the main worker alone. A validation takes that many steps.
@@ -186,7 +186,7 @@ TEST_F(Epochs, AuditsDoNotTakeTheGainOfASlowWorker) {
 }
 
 TEST_F(Epochs, ASlowFirstStepDoesNotKeepAWorkerOutOfShortEpochs) {
-  setup.program.units = 3;
+  setup.program.global_batch = 3;
   setup.program.has_single_samples = true;
   setup.program.effort = {.cold = 7, .dummy = 1};
   setup.cluster.speeds[1].step = seconds(2);
@@ -257,7 +257,7 @@ TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
   }
 }
 
-TEST_F(Joining, AnAuditorMayCompileForAsLongAsTheTrainerDid) {
+TEST_F(Joining, AnAuditorMayCompileForAsLongAsTheReferenceWorkerDid) {
   setup.program.resize = seconds(90);
   setup.program.static_sizes = 1;
   EXPECT_THAT(train(0.1).stats.lockstep->stalls, ::testing::IsEmpty());

@@ -70,8 +70,8 @@ void Run::start_scheduled(NodeId worker, Site site) {
   const Pid pid = start(processes_.emplace_back(), worker, site);
   const protocol::Enroll enroll{.process_id = pid + 1,
                                 .tensors = learner_.tensors(),
-                                .units = workload_.units,
-                                .capacity = workload_.units,
+                                .global_batch = workload_.global_batch,
+                                .capacity = workload_.global_batch,
                                 .last_step = workload_.steps,
                                 .auditing = {.may_count = true}};
   processes_[pid].script = std::make_unique<Script>(

@@ -20,7 +20,7 @@ struct Workload {
   // speed and its own host.
   Scenario cluster;
   paceline::lockstep::Options run;
-  std::uint64_t units = 1;  // Positions in a batch.
+  std::uint64_t global_batch = 1;  // Positions in a batch.
   std::uint64_t steps = 1;
   std::uint64_t padding = 0;     // Floats that the learner adds to its model.
   std::uint32_t batch_cost = 1;  // As in Script::Options.

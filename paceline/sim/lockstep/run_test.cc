@@ -152,7 +152,7 @@ TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
   EXPECT_LT(outcome.seconds, 1.01 * without);
 }
 
-TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
+TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesTheSuspectOnes) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.program = {.steps = 130, .multiple = 1, .parts_differ_from = 5};
   const core::LockstepStats late = *run(setup).stats.lockstep;
@@ -221,7 +221,7 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
 TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
   for (const auto& [slowdown, trusts_all] : {std::pair(30.0, false), {10.0, true}}) {
     lockstep::Setup setup = with_slowdowns({slowdown, 1});
-    setup.program.units = 128;
+    setup.program.global_batch = 128;
     setup.program.multiple = 1;
     setup.run.workers = 1;
     setup.cluster.speeds[0].fixed = from_seconds(0.99 * kBatch * slowdown);
@@ -308,7 +308,7 @@ TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
 
 TEST(Lockstep, PaysForFewSizesIfEachOneIsCompiled) {
   lockstep::Setup setup = with_slowdowns({1, 2});
-  setup.program.units = 128;
+  setup.program.global_batch = 128;
   for (Speed& speed : setup.cluster.speeds) speed.jitter = 0.15;
   const double free = run(setup).seconds;
   setup.program.resize = seconds(1);

@@ -186,7 +186,7 @@ bool Script::begin_pass() {
 
 Duration Script::time_of_pass() {
   const double share =
-      static_cast<double>(size_of_pass()) / static_cast<double>(options_.enroll.units);
+      static_cast<double>(size_of_pass()) / static_cast<double>(options_.enroll.global_batch);
   return clock_.next(now_, share * options_.batch_cost);
 }
 
@@ -208,7 +208,7 @@ bool Script::end_pass() {
     if (weight > 0) update(weight);
     return go(&Script::end_exchange);
   }
-  worker_.rounds().gradient_step()->vote(vote());
+  worker_.rounds().gradient_step()->set_flags(flags());
   worker_.rounds().gradient_step()->ready(0, weight);
   return go(&Script::await_mean);
 }
@@ -217,13 +217,13 @@ bool Script::await_mean() {
   const paceline::lockstep::Outcome outcome = worker_.loop().await_mean();
   if (outcome == paceline::lockstep::Outcome::Wait) return false;
   if (outcome == paceline::lockstep::Outcome::Resend) return go(&Script::end_pass);
-  is_void_ = outcome == paceline::lockstep::Outcome::Void;
+  is_void_ = outcome == paceline::lockstep::Outcome::Failed;
   if (!is_void_) update(worker_.script().commit.weight);
   return go(&Script::end_exchange);
 }
 
-// The seeds name the exchange. The skips make the tally depend on whose votes count.
-protocol::Vote Script::vote() const {
+// The seeds name the exchange. The skips make the reduced flags depend on which workers count.
+protocol::StepFlags Script::flags() const {
   const std::uint64_t exchange =
       worker_.script().assignment.step * options_.exchanges + exchanges_ + 1;
   return {.skips = {.update = (exchange + options_.id.value) % 5 == 0},
@@ -232,11 +232,11 @@ protocol::Vote Script::vote() const {
 }
 
 void Script::update(double weight) {
-  const bool is_screened = worker_.script().assignment.is_screened;
-  is_void_ = is_screened && !worker_.rounds().step()->may_apply(
+  const bool checks_norm = worker_.script().assignment.checks_norm;
+  is_void_ = checks_norm && !worker_.rounds().step()->may_apply(
                                 std::sqrt(sum_of_squares(worker_.script().model())));
   if (is_void_) return;
-  worker_.rounds().step()->pin();
+  worker_.rounds().step()->forbid_abort();
   learner_.update(model_, worker_.script().model(), weight, worker_.script().assignment.step);
 }
 

@@ -74,7 +74,7 @@ class Script {
   const paceline::lockstep::Ranges& parts_of_pass() const {
     return worker_.script().assignment.parts;
   }
-  protocol::Vote vote() const;
+  protocol::StepFlags flags() const;
   void check(std::string wrong);
 
   Options options_;

@@ -14,7 +14,7 @@ using std::chrono::seconds;
 lockstep::Setup equal(std::uint32_t workers) {
   lockstep::Setup setup{
       .run = {.workers = workers, .forces_sharing = true},
-      .program = {.units = 24, .steps = 240, .epoch_steps = 120, .counts = false}};
+      .program = {.global_batch = 24, .steps = 240, .epoch_steps = 120, .counts = false}};
   setup.cluster.speeds.assign(workers, {.step = milliseconds(240)});
   return setup;
 }
@@ -150,7 +150,7 @@ TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   EXPECT_GT(stalled.stats.lockstep->collective_exchanges, 200U);
   setup.collective_faults = {1, 100};
   setup.program.steps = 1200;   // Each failure doubles the pause.
-  setup.program.exchanges = 2;  // The second one is pinned.
+  setup.program.exchanges = 2;  // The second one forbids an abort.
   const Outcome faulty = run_exactly(setup);
   EXPECT_EQ(faulty.stats.lockstep->repeated_steps, 0U);
   EXPECT_GT(faulty.stats.lockstep->collective_exchanges, 100U);

@@ -29,7 +29,7 @@ std::string fields(const auto&) { return {}; }
 std::string fields(const protocol::Range& it) {
   return cat(it.begin, "-", it.begin + it.count - 1);
 }
-std::string fields(const protocol::Enroll& it) { return cat(" batch=", it.units); }
+std::string fields(const protocol::Enroll& it) { return cat(" batch=", it.global_batch); }
 std::string fields(const protocol::Mean& it) { return cat(" round=", it.exchange.round); }
 std::string fields(const protocol::Abandon& it) { return cat(" round=", it.round); }
 std::string fields(const protocol::Begun& it) { return cat(" round=", it.round); }
@@ -128,8 +128,9 @@ void expect_transcript(const std::string& name, const lockstep::Setup& setup) {
 
 // A batch has 12 samples. Worker 0 needs 0.6 s for a whole batch, and worker 1 needs 1.2 s.
 lockstep::Setup two_workers() {
-  lockstep::Setup setup{.run = {.workers = 2, .forces_sharing = true, .must_split = true},
-                        .program = {.units = 12, .steps = 40, .epoch_steps = 40, .counts = false}};
+  lockstep::Setup setup{
+      .run = {.workers = 2, .forces_sharing = true, .must_split = true},
+      .program = {.global_batch = 12, .steps = 40, .epoch_steps = 40, .counts = false}};
   setup.cluster.speeds = {{.step = milliseconds(600)}, {.step = milliseconds(1200)}};
   return setup;
 }

@@ -41,7 +41,7 @@ class Auditing(NamedTuple):
     is_possible: bool = False
     can_add_dry_runs: bool = False
     may_count: bool = False
-    cuts_batches: bool = False
+    has_sub_batches: bool = False
     has_private_samples: bool = False
 
 
@@ -49,7 +49,7 @@ class Auditing(NamedTuple):
 class Enrollment:
     """Describes the script's steps to the run. The fields up to `batching` are those of `protocol::Enroll`."""
 
-    units: int
+    global_batch: int
     min_part: int
     grain: int
     capacity: int
@@ -72,10 +72,9 @@ class Enrollment:
 
 
 class Part(NamedTuple):
-    """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `Enrollment.units`.
+    """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `Enrollment.global_batch`.
 
-    For example, if a step has one batch of 32 samples and 32 units, `Part(7, 0, 20)` is the first 20 samples of step
-    7.
+    For example, with a global batch of 32 samples, `Part(7, 0, 20)` is the first 20 samples of step 7.
     """
 
     step: int
@@ -113,7 +112,7 @@ class Audit(NamedTuple):
     tasks: Sequence[AuditTask] = ()
 
 
-class ProjectionEntry(NamedTuple):
+class SketchEntry(NamedTuple):
     """The fields of `protocol::Projection::Entry`. None stands for a number that is not finite."""
 
     weight: float
@@ -122,12 +121,12 @@ class ProjectionEntry(NamedTuple):
 
 
 @dataclasses.dataclass
-class Projection:
+class Sketch:
     """The fields of `protocol::Projection`."""
 
     audit: int = 0
     task: int = 0
-    entries: list[ProjectionEntry] = dataclasses.field(default_factory=list)
+    entries: list[SketchEntry] = dataclasses.field(default_factory=list)
     tolerance: float = 0.0
     draws: int = 0
     nanoseconds: int = 0
@@ -135,8 +134,8 @@ class Projection:
     shapes: int = 0
 
 
-class Vote(NamedTuple):
-    """The fields of `protocol::Vote`."""
+class StepFlags(NamedTuple):
+    """The fields of `protocol::StepFlags`."""
 
     skips_backward: bool = False
     skips_update: bool = False
@@ -149,10 +148,10 @@ class Vote(NamedTuple):
     schedule_value: float = 0
 
 
-class Tally(NamedTuple):
-    """The fields of `protocol::Tally`."""
+class ReducedFlags(NamedTuple):
+    """The fields of `protocol::ReducedFlags`."""
 
-    result: Vote = Vote()
+    result: StepFlags = StepFlags()
     skips_differ: bool = False
 
 
@@ -179,11 +178,11 @@ class Exchange(Protocol):
     def count_overhead(self, seconds: float) -> None:
         """Records time that the open step has spent on work that the script alone would not do, such as copies."""
 
-    def vote(self, vote: Vote) -> None:
-        """Sets the vote of the open exchange, before its vector is complete."""
+    def set_flags(self, flags: StepFlags) -> None:
+        """Sets the step flags of the open exchange, before its vector is complete."""
 
-    def tally(self) -> Tally:
-        """Returns the tally that came with the last mean.
+    def reduced_flags(self) -> ReducedFlags:
+        """Returns the reduced flags that came with the last mean.
 
         All workers get the same, also without weight or in a replay.
         """
@@ -302,12 +301,12 @@ class _CommonBackend(Protocol):
     def drain(self) -> None:
         """Makes the worker leave the run after its step. A signal handler calls this."""
 
-    def finish(self, is_sound: bool, has_failed: bool) -> None:
+    def finish(self, is_valid: bool, has_failed: bool) -> None:
         """Leaves the run after the script has ended.
 
         It first answers requests for as long as the run needs the replica.
 
-        `is_sound` says that the replica is still as the last step has left it, so the run may save it or copy it to
+        `is_valid` says that the replica is still as the last step has left it, so the run may save it or copy it to
         other workers.
         """
 
@@ -342,7 +341,7 @@ class ReplicaBackend(_CommonBackend, Protocol):
         Only a step with an exchange needs this call. All workers must make it before the same exchange.
         """
 
-    def send_projection(self, projection: Projection) -> None:
+    def send_sketch(self, sketch: Sketch) -> None:
         """Answers a task of an `Audit`."""
 
     def send_calibrated(self, task: int, nanoseconds: int) -> None:

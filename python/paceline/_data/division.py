@@ -89,7 +89,7 @@ class Division:
     pads_window: bool = False
 
     @property
-    def units(self) -> int:
+    def global_batch(self) -> int:
         """Positions in a window."""
         return max(1, self.batch_size * (1 if self.keeps_iterations else self.accumulation))
 
@@ -100,13 +100,13 @@ class Division:
         return one.weight * max(1, self.batch_size)
 
     def boundary(self, position: int, samples: int) -> int:
-        """Maps a position to a sample's number, if the window has `samples` instead of `units`."""
-        if samples == self.units:
+        """Maps a position to a sample's number, if the window has `samples` instead of `global_batch`."""
+        if samples == self.global_batch:
             return position
         # Some scripts fail on one sample, or on an odd number.
         min_samples = max(self.min_samples, 2 if self.batch_size >= 8 else 1)
         groups = max(1, samples // min_samples)
-        group = (2 * position * groups + self.units) // (2 * self.units)
+        group = (2 * position * groups + self.global_batch) // (2 * self.global_batch)
         return samples if group >= groups else group * min_samples
 
     def shrink(self, batch: Any) -> Any:

@@ -88,7 +88,8 @@ class CollectiveExchange:
         self._header, self._types = len(model.names) + 1, model.gradient_types(is_scaled)
         self.vector = torch.empty(self._header + model.offsets[model.buffer_count], dtype=torch.float32, device=device)
         self.flat = TypedView(model, self.vector[self._header :], self._types)
-        self.vote, self.tally, self.count_overhead = engine.vote, engine.tally, engine.count_overhead
+        self.set_flags, self.reduced_flags = engine.set_flags, engine.reduced_flags
+        self.count_overhead = engine.count_overhead
         self._engine, self._group = engine, group
         group.has_outcome = engine.has_outcome
         self._has_same_types: Callable[[], bool] = lambda: model.gradient_types(is_scaled) == self._types

@@ -26,12 +26,12 @@ from paceline._base.backend import (
     Enrollment,
     Part,
     Pause,
-    Projection,
-    ProjectionEntry,
     Reason,
+    ReducedFlags,
     Rerouted,
-    Tally,
-    Vote,
+    Sketch,
+    SketchEntry,
+    StepFlags,
 )
 from paceline._base.environment import Settings
 from paceline._engines.collective import CollectiveExchange, TypedView
@@ -81,7 +81,7 @@ class LockstepBackend:
         self._adopt_phase(enrollment, replica)
 
     def _adopt_phase(self, enrollment: Enrollment, replica: Replica) -> None:
-        self._units, self._replica = enrollment.units, replica
+        self._global_batch, self._replica = enrollment.global_batch, replica
         self._may_merge = True
         self._uses_vector = False
         self._is_scaled = _is_scaled(replica)
@@ -112,7 +112,7 @@ class LockstepBackend:
             position.is_extra,
             exchange=self if position.mode == "synchronous" else None,
             is_replay=position.is_replay,
-            check_norm=self._worker.may_apply if position.is_screened else None,
+            check_norm=self._worker.may_apply if position.checks_norm else None,
             rule=position.rule,
             has_scaler=position.has_scaler,
             collective=self._begin_collective if self._collective else None,
@@ -216,12 +216,12 @@ class LockstepBackend:
         return Pause(_REASONS[action], position.next_step, position.run_epoch)
 
     def _by_step(self, begin: int, end: int) -> Iterator[Part]:
-        for step in range(begin // self._units, -(-end // self._units)):
-            first = step * self._units
-            yield Part(step, max(begin - first, 0), min(end - first, self._units))
+        for step in range(begin // self._global_batch, -(-end // self._global_batch)):
+            first = step * self._global_batch
+            yield Part(step, max(begin - first, 0), min(end - first, self._global_batch))
 
-    def vote(self, vote: Vote) -> None:
-        self._worker.vote(vote)
+    def set_flags(self, flags: StepFlags) -> None:
+        self._worker.set_flags(flags)
 
     def ready(self, offset: int, weight: float) -> None:
         self._worker.ready(offset, weight)
@@ -247,11 +247,11 @@ class LockstepBackend:
             raise Rerouted
         return weight if outcome is Outcome.MEAN else None
 
-    def tally(self) -> Tally:
-        return self._worker.tally()
+    def reduced_flags(self) -> ReducedFlags:
+        return self._worker.reduced_flags()
 
     def mark_irreversible(self) -> None:
-        self._worker.pin_step()
+        self._worker.forbid_abort()
 
     def end_step(self, sample: Sequence[float]) -> None:
         if self._may_merge and self._replica.unknown_optimizers:
@@ -318,12 +318,11 @@ class LockstepBackend:
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         self._worker.report(effect, kind, text, number)
 
-    def send_projection(self, projection: Projection) -> None:
+    def send_sketch(self, sketch: Sketch) -> None:
         entries = [
-            ProjectionEntry(entry.weight, _with_nan(entry.gradient), _with_nan(entry.buffers))
-            for entry in projection.entries
+            SketchEntry(entry.weight, _with_nan(entry.gradient), _with_nan(entry.buffers)) for entry in sketch.entries
         ]
-        self._worker.send_projection(dataclasses.replace(projection, entries=entries))
+        self._worker.send_sketch(dataclasses.replace(sketch, entries=entries))
 
     def send_calibrated(self, task: int, nanoseconds: int) -> None:
         self._worker.send_calibrated(task, nanoseconds)
@@ -348,17 +347,17 @@ class LockstepBackend:
         return self._pause(self._ask(self._worker.flush))
 
     def await_next_training(self) -> None:
-        is_sound = self._replica.is_as_trained()
-        self._pause(self._ask(lambda: self._worker.linger(is_sound)))
+        is_valid = self._replica.is_as_trained()
+        self._pause(self._ask(lambda: self._worker.linger(is_valid)))
 
     def drain(self) -> None:
         self._worker.drain()
 
-    def finish(self, is_sound: bool, has_failed: bool) -> None:
+    def finish(self, is_valid: bool, has_failed: bool) -> None:
         self._leave_group()
         try:
             while not self._is_over:
-                action = self._ask(lambda: self._worker.finish(is_sound, has_failed))
+                action = self._ask(lambda: self._worker.finish(is_valid, has_failed))
                 self._is_over = action is Action.OVER
         finally:
             self._is_over = True

@@ -161,11 +161,11 @@ class PolicyBackend:
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
-        is_divisible = 2 * enrollment.min_part <= enrollment.units <= _MAX_POSITIONS
-        self._step_positions = enrollment.units if is_divisible else 1
+        is_divisible = 2 * enrollment.min_part <= enrollment.global_batch <= _MAX_POSITIONS
+        self._step_positions = enrollment.global_batch if is_divisible else 1
         self._has_groups = enrollment.data_set is not None and len(enrollment.data_set["sizes"]) > 1
         if self._has_groups:  # The partitions divide each step, so the run must never take it for a whole batch.
-            self._step_positions = max(2, min(enrollment.units, _MAX_POSITIONS))
+            self._step_positions = max(2, min(enrollment.global_batch, _MAX_POSITIONS))
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._began = time.perf_counter()
         self._resumed = self._began  # Time at which the script last got a part or new weights.
@@ -317,7 +317,7 @@ class PolicyBackend:
     def drain(self) -> None:
         self._worker.drain()
 
-    def finish(self, is_sound: bool, has_failed: bool) -> None:
+    def finish(self, is_valid: bool, has_failed: bool) -> None:
         ends_early = False
         try:
             if not self._is_over:
@@ -416,7 +416,7 @@ class PolicyBackend:
 
     def _part(self, position: int, count: int) -> Part:
         step, begin = divmod(position, self._step_positions)
-        return Part(step, begin, begin + count if self._step_positions > 1 else self._enrollment.units)
+        return Part(step, begin, begin + count if self._step_positions > 1 else self._enrollment.global_batch)
 
     def _assignment(self, part: Part, next_step: int = 0) -> Assignment:
         """The schedulers have counted the steps before `next_step` already."""

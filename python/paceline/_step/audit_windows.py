@@ -20,7 +20,7 @@ from paceline._base.backend import (
     Backend,
     Part,
     PartRule,
-    Projection,
+    Sketch,
 )
 from paceline._base.process import logger
 from paceline._data import contrast
@@ -186,7 +186,7 @@ class AuditWindows:
         if kind is Kind.CALIBRATION:
             backend.send_calibrated(task.number, 0)
         else:
-            backend.send_projection(Projection(self._state.number, task.number))
+            backend.send_sketch(Sketch(self._state.number, task.number))
 
     def _task_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. A task that does not fit has none."""
@@ -213,7 +213,7 @@ class AuditWindows:
         front = min(samples, max(contrast.FRONT, 3 * division.min_samples))
 
         def stretched(position: int) -> int:
-            return max(position, min(position, front) * division.units // max(1, samples))
+            return max(position, min(position, front) * division.global_batch // max(1, samples))
 
         return Part(0, stretched(task.begin), stretched(task.end))
 

@@ -346,7 +346,7 @@ class Cursor:
             if assignment.push and division.keeps_iterations and division.accumulation > 1:
                 iterations = division.as_one_gradient(iterations, len(self.batches_of(assignment.parts[0].step)))
             return self.split(iterations)
-        weight = sum(part.end - part.begin for part in assignment.parts) / division.units
+        weight = sum(part.end - part.begin for part in assignment.parts) / division.global_batch
         return [Iteration(None, weight)]
 
     def _partition_iterations(self, part: Part) -> list[Iteration]:
@@ -397,7 +397,7 @@ class Cursor:
         assignment, division = window.assignment, self.setup.division
         assert assignment
         decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
-        parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
+        parts: Sequence[Part] = [Part(assignment.step, 0, division.global_batch)]
         if 0 < self.setup.sub_batcher.limit < division.batch_size:
             parts = assignment.parts if decides else []
             if decides:

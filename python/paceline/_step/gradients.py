@@ -21,7 +21,7 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Exchange, Rerouted, TensorViews, Vote
+from paceline._base.backend import Assignment, Exchange, Rerouted, StepFlags, TensorViews
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel
 from paceline._step import sparse_rows
@@ -40,7 +40,7 @@ def _norm(tensors: Sequence[torch.Tensor]) -> float:
 
 
 class ScheduleVote(NamedTuple):
-    """The part of a `Vote` that compares learning-rate schedules. The highest priority wins, and 0 abstains."""
+    """The part of `StepFlags` that compares learning-rate schedules. The highest priority wins, and 0 abstains."""
 
     priority: float = 0.0
     value: float = 0.0
@@ -351,9 +351,10 @@ class GradientAverager:
         flags = [1.0] * model.buffer_count + [0.0 if gradient is None else 1.0 for gradient in gradients]
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
-        vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
+        vote = self.vote.cast(self.backward_passes) if self.vote else StepFlags()
         priority, value = self.schedule_vote
-        exchange.vote(vote._replace(needs_resend=self._needs_resend, schedule_priority=priority, schedule_value=value))
+        vote = vote._replace(schedule_priority=priority, schedule_value=value)
+        exchange.set_flags(vote._replace(needs_resend=self._needs_resend))
         exchange.ready(0, float(self._sent_weight))
         return _Sent(gradients, buffers, own_buffers)
 
@@ -383,16 +384,16 @@ class GradientAverager:
                 if parameter.grad is not None:
                     parameter.grad.zero_()
             return
-        tally = exchange.tally()
-        if tally.result.needs_resend and not is_resent:  # A healthy worker asks for one resend at most.
+        reduced = exchange.reduced_flags()
+        if reduced.result.needs_resend and not is_resent:  # A healthy worker asks for one resend at most.
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
-        self.schedule_tally = ScheduleVote(tally.result.schedule_priority, tally.result.schedule_value)
+        self.schedule_tally = ScheduleVote(reduced.result.schedule_priority, reduced.result.schedule_value)
         if self.vote:
-            self.vote.follow(tally, self.backward_passes)
+            self.vote.follow(reduced, self.backward_passes)
             self.is_failed = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [

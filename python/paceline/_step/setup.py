@@ -250,13 +250,13 @@ class Setup:
         samples = division.batch_size * division.accumulation if is_even else 0
         # Unlike lockstep, a policy does not divide a step between its batches.
         keeps_steps_whole = self.keeps_batches_whole and self.settings.policy
-        min_part = division.units if keeps_steps_whole else division.min_samples
+        min_part = division.global_batch if keeps_steps_whole else division.min_samples
         batching = self.run_batching or self._batching()
         epoch_steps = 0 if self.stream else self.epoch_steps
         last_step = max(0, self.last_step - replica.progress.run_start) if self.last_step else 0
         reads_ahead = -(-self.reader.depth // division.accumulation) if self.reader else 0
         return Enrollment(
-            units=division.units,
+            global_batch=division.global_batch,
             min_part=min_part,
             grain=self.grain,
             capacity=self._capacity(),
@@ -282,7 +282,7 @@ class Setup:
             is_possible=bool(self.order and replica.optimizers),
             can_add_dry_runs=not self.has_own_loop,
             may_count=self.has_own_loop and self.depends_on_iteration_count,
-            cuts_batches=0 < self.sub_batcher.limit < self.division.batch_size,
+            has_sub_batches=0 < self.sub_batcher.limit < self.division.batch_size,
             has_private_samples=any(name.startswith(UNSEEDED) for name in fact_names),
         )
 
@@ -311,9 +311,9 @@ class Setup:
         """Returns how many positions of a step the script computes without further runs of its loop."""
         division, sub_batcher = self.division, self.sub_batcher
         if not sub_batcher.limit or not division.batch_size:
-            return division.units
+            return division.global_batch
         if self.can_accumulate and not sub_batcher.accumulation:  # The adapter accumulates any number of iterations.
-            return division.units
+            return division.global_batch
         may_get_whole_batch = self.settings.policy or self.shares_whole_batches
         batch_cannot_fit = sub_batcher.limit < division.batch_size and not self.can_accumulate
         if self.order and may_get_whole_batch and batch_cannot_fit:
@@ -323,4 +323,4 @@ class Setup:
                 "and no gradient code",
                 "use split batches",
             )
-        return max(division.min_samples, min(division.units, sub_batcher.limit))
+        return max(division.min_samples, min(division.global_batch, sub_batcher.limit))

@@ -7,7 +7,7 @@ details.
 
 from __future__ import annotations
 
-from paceline._base.backend import Assignment, Backend, Certainty, Effect, Vote
+from paceline._base.backend import Assignment, Backend, Certainty, Effect, StepFlags
 
 
 class SeedVote:
@@ -40,11 +40,11 @@ class SeedVote:
         self._has_voted = True
         vote = self._cast(last)
         if exchange := assignment.exchange:
-            exchange.vote(vote)
+            exchange.set_flags(vote)
             exchange.ready(0, 0.0)  # Without weight no vector is sent.
             if exchange.await_mean() is None:
                 return None
-            vote = exchange.tally().result
+            vote = exchange.reduced_flags().result
         elif assignment.mode != "alone":
             return 0
         if vote.certainty == Certainty.KNOWN:
@@ -53,11 +53,11 @@ class SeedVote:
             self._report_guess()
         return last if vote.certainty == Certainty.NONE else int(vote.seeds)
 
-    def _cast(self, last: int) -> Vote:
+    def _cast(self, last: int) -> StepFlags:
         if self._known is not None:
-            return Vote(certainty=Certainty.KNOWN, seeds=self._known)
+            return StepFlags(certainty=Certainty.KNOWN, seeds=self._known)
         validates = self._earlier_count == last or self._count >= last  # Otherwise it has counted too few before.
-        return Vote(certainty=Certainty.COUNTED, seeds=self._count) if validates else Vote()
+        return StepFlags(certainty=Certainty.COUNTED, seeds=self._count) if validates else StepFlags()
 
     def _report_guess(self) -> None:
         text = (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect, Tally, Vote
+from paceline._base.backend import Backend, Effect, ReducedFlags, StepFlags
 
 
 def report_disagreement(backend: Backend, what: str) -> None:
@@ -14,7 +14,7 @@ def report_disagreement(backend: Backend, what: str) -> None:
 class SkipVote:
     """Each exchange has a vote on what the workers' scripts have left out: backward passes, or the last update.
 
-    All workers get the same tally. So they all repeat the step, or none does, and the engine sees only a step with
+    All workers get the same result. So they all repeat the step, or none does, and the engine sees only a step with
     more exchanges.
     """
 
@@ -39,13 +39,14 @@ class SkipVote:
     def has_skipped(self, backward_passes: int) -> bool:
         return self.skips(backward_passes) or self._earlier > 0
 
-    def cast(self, backward_passes: int) -> Vote:
-        return Vote(self.skips(backward_passes), self._lacks_update, self._earlier, vetoes_repeat=not self.can_repeat)
+    def cast(self, backward_passes: int) -> StepFlags:
+        skips = self.skips(backward_passes)
+        return StepFlags(skips, self._lacks_update, self._earlier, vetoes_repeat=not self.can_repeat)
 
-    def follow(self, tally: Tally, backward_passes: int) -> None:
-        if not tally.skips_differ:
-            self.is_outvoted = tally.result.skips_backward != self.skips(backward_passes)
-        elif self.can_repeat and not tally.result.vetoes_repeat:
+    def follow(self, reduced: ReducedFlags, backward_passes: int) -> None:
+        if not reduced.skips_differ:
+            self.is_outvoted = reduced.result.skips_backward != self.skips(backward_passes)
+        elif self.can_repeat and not reduced.result.vetoes_repeat:
             self.must_repeat = True
         else:
             report_disagreement(self._backend, "only some workers have left out backward() or optimizer.step()")

@@ -327,7 +327,7 @@ class Step:
         if assignment is None or assignment.mode != "local":
             return 1.0
         positions = sum(part.end - part.begin for part in assignment.parts)
-        return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self._setup.division.units))
+        return updates.local_rate_factor(optimizer, min(1.0, max(1, positions) / self._setup.division.global_batch))
 
     def count_update(self, was_allowed: bool) -> None:
         progress, counts = self._replica.progress, was_allowed and self.counts

@@ -38,7 +38,7 @@ class Traits(NamedTuple):
     trains: bool  # Its samples go into the model.
     commits: bool  # It ends its step, and the optimizer may update. All other windows roll back.
     counts: bool  # Its commit moves the step count and the schedulers.
-    measures: bool  # It has a `task`, and sends the run a projection or a time.
+    measures: bool  # It has a `task`, and sends the run a sketch or a time.
     fakes_step: bool  # `should_step()` says yes, although the update is suppressed.
 
 

@@ -293,8 +293,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     const Program& program = setup_.program;
     const bool is_healthy = host_checker_.is_healthy(topology_.site_of(running_)) &&
                             processes_[running_].paused_until == Time{} && scenario_.cuts.empty();
-    const bool is_sound = !program.garbage && program.spike_every == 0 && !program.skips_alone;
-    if (!is_healthy || !is_sound || host_checker_.is_forked() || !before.is_exact) return;
+    const bool is_valid = !program.garbage && program.spike_every == 0 && !program.skips_alone;
+    if (!is_healthy || !is_valid || host_checker_.is_forked() || !before.is_exact) return;
     if (count_of(now.trained) >= count_of(before.trained)) return;
     fail(cat("invariant 3: a healthy script goes back from step ", before.step, " to ", now.step));
   }

@@ -100,8 +100,9 @@ class SetupDrawer {
 
   void draw_program() {
     Program& program = setup_.program;
-    program.units = one_in(8) ? 1 : 2 + rng_.below(15);
-    if (one_in(3)) program.min_part = 1 + rng_.below(std::min<std::uint64_t>(program.units, 4));
+    program.global_batch = one_in(8) ? 1 : 2 + rng_.below(15);
+    if (one_in(3))
+      program.min_part = 1 + rng_.below(std::min<std::uint64_t>(program.global_batch, 4));
     if (one_in(4)) program.grain = 1 + rng_.below(4);
     program.steps = 1 + rng_.below(one_in(4) ? 80 : 30);
     program.names_last_step = one_in(2);
@@ -121,11 +122,11 @@ class SetupDrawer {
     if (setup_.cluster.seed % 7 < 2) program.validates_every = 2 + setup_.cluster.seed % 11;
   }
 
-  // A run whose trainer has too little memory slices without an audit.
+  // A run whose fastest worker has too little memory slices without an audit.
   void draw_audits() {
     if (one_in(2) || !setup_.capacities.empty()) return;
     Program& program = setup_.program;
-    program.multiple = std::gcd(program.units, 1 + rng_.below(program.units));
+    program.multiple = std::gcd(program.global_batch, 1 + rng_.below(program.global_batch));
     program.can_add_dry_runs = setup_.cluster.seed % 3 == 0;
     if (program.can_add_dry_runs && setup_.cluster.seed % 4 < 2) program.effort = {.spread = 0.3};
   }
@@ -161,8 +162,8 @@ class SetupDrawer {
       const Program& program = setup_.program;
       const bool is_small = w > 0 && one_in(2);
       if (has_capacities) {
-        setup_.capacities.push_back(is_small ? program.min_part + rng_.below(program.units)
-                                             : program.units * (1 + rng_.below(2)));
+        setup_.capacities.push_back(is_small ? program.min_part + rng_.below(program.global_batch)
+                                             : program.global_batch * (1 + rng_.below(2)));
       }
     }
   }
@@ -226,7 +227,7 @@ class SetupDrawer {
     cluster.may_fail = true;
     for (std::uint32_t w = 0; w < setup_.run.workers; ++w) {
       const bool is_able =
-          setup_.capacities.empty() || setup_.capacities[w] >= setup_.program.units;
+          setup_.capacities.empty() || setup_.capacities[w] >= setup_.program.global_batch;
       if (is_able && !troubled.contains(w) && !skips_last_step(w)) cluster.may_fail = false;
     }
     // The other hosts may go on without the first one, and lose all their workers.
@@ -252,7 +253,7 @@ class SetupDrawer {
         program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
     if (!is_calm || ends_early || program.skips_every > 0 || !setup_.capacities.empty()) return;
     if (one_in(3)) {
-      program.spike_every = 1 + rng_.below(program.steps * program.units);
+      program.spike_every = 1 + rng_.below(program.steps * program.global_batch);
       program.spike = static_cast<float>(scale(10, 1e6));
     } else if (setup_.run.workers > 1) {
       program.garbage = {.worker = static_cast<std::uint32_t>(rng_.below(cluster.speeds.size())),
@@ -342,7 +343,7 @@ Setup draw_rough(std::uint64_t seed) {
 std::string describe(const Setup& setup) {
   const Program& program = setup.program;
   return cat(setup.cluster.speeds.size(), " workers (", setup.run.workers, " local), ",
-             program.steps, " steps of ", program.units, ", min part ", program.min_part,
+             program.steps, " steps of ", program.global_batch, ", min part ", program.min_part,
              ", epochs of ", program.epoch_steps, program.names_last_step ? ", a last step" : "",
              program.breaks_after > 0 ? cat(", breaks after ", program.breaks_after) : "",
              program.skips_every == 0 ? ""

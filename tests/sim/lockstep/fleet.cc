@@ -28,12 +28,12 @@ Program draw_fleet_program(Rng& rng) {
   const std::uint64_t epochs = 1 + rng.below(4);
   program.epoch_steps = (static_cast<std::uint64_t>(steps) + epochs - 1) / epochs;
   program.steps = epochs * program.epoch_steps;
-  program.units = 16U << rng.below(4);
+  program.global_batch = 16U << rng.below(4);
   program.sets_seed = !rng.chance(1, 4);
   program.can_add_dry_runs = rng.chance(1, 2);
   program.names_last_step = program.can_add_dry_runs || rng.chance(1, 4);
   if (program.can_add_dry_runs && rng.chance(1, 2))
-    program.grain = program.units / (4U << rng.below(2));
+    program.grain = program.global_batch / (4U << rng.below(2));
   if (program.can_add_dry_runs && rng.chance(1, 2)) program.validates_every = program.steps / 3;
   const std::uint64_t period =
       program.validates_every > 0 ? program.steps / 3 : program.epoch_steps;
@@ -43,7 +43,7 @@ Program draw_fleet_program(Rng& rng) {
                     .dummy = 2};
   if (program.grain > 1) rng.chance(1, 4);  // Without it, each known seed would give another fleet.
   program.effort.evaluation = 0.1 * rng.unit() * static_cast<double>(period);
-  program.effort.reading = 1 + rng.unit();
+  program.effort.audit_pass = 1 + rng.unit();
   return program;
 }
 
@@ -73,7 +73,7 @@ std::vector<std::uint64_t> best_shares(const Setup& fleet, const Workers& worker
   Program average = fleet.program;
   average.effort.spread = 0;
   std::vector<std::uint64_t> shares(speeds.size());
-  for (std::uint64_t given = 0; given < average.units; ++given) {
+  for (std::uint64_t given = 0; given < average.global_batch; ++given) {
     ++shares[std::ranges::min(workers, {}, [&](std::size_t w) {
       return pass_seconds(speeds[w], average.work({0, shares[w] + 1}));
     })];
@@ -147,7 +147,7 @@ double simulated_step_seconds(Setup fleet, const Workers& workers) {
 
 bool skips_last_audit(const Program& program, const Outcome& outcome) {
   const core::AuditStats& audits = outcome.stats.lockstep->audits;
-  if (!audits.shared || !audits.doubt.empty()) return false;
+  if (!audits.shared || !audits.warning.empty()) return false;
   // Only a script's own loop has costly audits, which may be rarer.
   const std::uint64_t costly =
       program.can_add_dry_runs ? 0 : std::min<std::uint64_t>(program.steps / 2, 100);
@@ -205,7 +205,7 @@ Setup draw_long_fleet(std::uint64_t seed) {
   program.effort.cold =
       std::min(log_uniform(rng, 0.5, 20), kLongestPass / pass_seconds(cluster.speeds[0], 1));
   if (rng.chance(1, 2)) {
-    program.units = 3 + rng.below(6);
+    program.global_batch = 3 + rng.below(6);
     program.grain = 1;
     program.has_single_samples = true;
     program.effort.per_pass = 0;

@@ -45,8 +45,8 @@ std::string Invariants::see(const protocol::Assign& assign) {
   if (is_lossy_ && !wants_merges) return "invariant 14: the run merges, and the user has not asked";
   if (wants_merges && paceline::lockstep::exchanges_gradients(assign.mode))
     return "invariant 14: the user has asked for merges, and the run exchanges gradients";
-  const std::uint64_t units = setup_.program.units;
-  paceline::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
+  const std::uint64_t global_batch = setup_.program.global_batch;
+  paceline::lockstep::Ranges left_out{{assign.step * global_batch, assign.steps * global_batch}};
   for (const protocol::Range& range : assign.covers) paceline::lockstep::remove(left_out, range);
   if (assign.is_extra || paceline::lockstep::count_of(left_out) == 0) return {};
   return cat("invariant 6: round ", assign.round, " leaves out a part of its batches");
@@ -75,9 +75,10 @@ std::string Invariants::see_epoch(std::uint64_t epoch, const Model& model) {
 std::string Invariants::see_save(const core::Save& save, std::uint64_t id,
                                  protocol::Position& position) {
   const Program& program = setup_.program;
-  const auto replica = paceline::lockstep::from_checkpoint(
-      save.checkpoint,
-      {.tensors = judge_.tensors(), .units = program.units, .epoch_steps = program.epoch_steps});
+  const auto replica =
+      paceline::lockstep::from_checkpoint(save.checkpoint, {.tensors = judge_.tensors(),
+                                                            .global_batch = program.global_batch,
+                                                            .epoch_steps = program.epoch_steps});
   if (!replica) return cat("a checkpoint cannot be read: ", to_string(replica.error()));
   position = replica->position;
   position.weights = id;
@@ -132,7 +133,8 @@ std::string Invariants::check_complete(const Outcome& outcome) const {
   }
   const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
   const std::uint64_t trained = paceline::lockstep::count_of(saved.trained);
-  if (saved.step >= steps && (ends_without_notice() || trained == steps * program.units)) return {};
+  if (saved.step >= steps && (ends_without_notice() || trained == steps * program.global_batch))
+    return {};
   return cat("invariant 10: a complete run saves step ", saved.step, " with ", trained,
              " positions");
 }

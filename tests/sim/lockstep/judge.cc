@@ -18,7 +18,7 @@ constexpr float kRounding = 1e-3F;
 Judge::Judge(const Program& program, bool has_faults)
     : program_(program),
       has_faults_(has_faults),
-      counters_(program.counts ? program.steps * program.units : 0),
+      counters_(program.counts ? program.steps * program.global_batch : 0),
       attempts_(counters_),
       may_lack_(counters_) {
   Model model = first_model(0);
@@ -27,7 +27,7 @@ Judge::Judge(const Program& program, bool has_faults)
   alone_.push_back(model.values);
   for (std::uint64_t step = 0; step < program.steps; ++step) {
     for (std::uint32_t pass = 0; pass < program.exchanges && !program.skips(step, 0, 1); ++pass) {
-      gradient(model, {{step * program.units, program.units}}, false, true, mean);
+      gradient(model, {{step * program.global_batch, program.global_batch}}, false, true, mean);
       update(model, mean, 0, step);
     }
     alone_.push_back(model.values);
@@ -103,7 +103,7 @@ std::string Judge::check(std::span<const float> model, const protocol::Position&
   if (std::string wrong = check_counters(model, position); !wrong.empty()) return wrong;
   // If only one worker skips a step, no run of the script alone is there to compare with.
   if (!position.is_exact || program_.skips_alone) return {};
-  if (paceline::lockstep::count_of(position.trained) != position.step * program_.units) {
+  if (paceline::lockstep::count_of(position.trained) != position.step * program_.global_batch) {
     return "invariant 14: an exact replica owes samples";
   }
   for (std::size_t i = 0; i < kWeights; ++i) {
@@ -124,11 +124,11 @@ std::string Judge::check_id(std::span<const float> model, const protocol::Positi
              " have one id and other weights");
 }
 
-std::string Judge::check_tallies(const Tallies& tallies, const protocol::Position& position) {
-  const auto first = tallies_.try_emplace({position.weights, position.step}, tallies).first;
-  if (first->second == tallies) return {};
+std::string Judge::check_flags(const FlagHistory& history, const protocol::Position& position) {
+  const auto first = reduced_flags_.try_emplace({position.weights, position.step}, history).first;
+  if (first->second == history) return {};
   return cat("invariant 13: two replicas of step ", position.step,
-             " have one id and other tallies");
+             " have one id and other reduced flags");
 }
 
 std::string Judge::check_counters(std::span<const float> model,

@@ -12,7 +12,7 @@
 
 namespace paceline::sim::lockstep {
 
-using Tallies = std::vector<protocol::Tally>;
+using FlagHistory = std::vector<protocol::ReducedFlags>;
 
 // The Judge trains a Model, and checks each replica against invariants 6, 13 and 14
 // (checked_run.h).
@@ -39,14 +39,14 @@ class Judge final : public Learner {
   // A resumed or forked run repeats its round numbers.
   void forget_ids() {
     sums_.clear();
-    tallies_.clear();
+    reduced_flags_.clear();
   }
 
   static bool is_garbage(std::span<const float> model);
 
   // These return what is wrong, or nothing.
   std::string check(std::span<const float> model, const protocol::Position& position) override;
-  std::string check_tallies(const Tallies& tallies, const protocol::Position& position);
+  std::string check_flags(const FlagHistory& history, const protocol::Position& position);
   std::string check_id(std::span<const float> model, const protocol::Position& position);
 
  private:
@@ -61,7 +61,7 @@ class Judge final : public Learner {
   std::vector<bool> may_lack_;             // Positions that a script has skipped on purpose.
   std::vector<std::vector<float>> alone_;  // [steps + 1] Weights of the script alone.
   std::map<std::pair<std::uint64_t, std::uint64_t>, double> sums_;  // by the id and the step
-  std::map<std::pair<std::uint64_t, std::uint64_t>, Tallies> tallies_;
+  std::map<std::pair<std::uint64_t, std::uint64_t>, FlagHistory> reduced_flags_;
 };
 
 }  // namespace paceline::sim::lockstep

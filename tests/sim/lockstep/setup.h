@@ -35,13 +35,13 @@ struct Effort {
   double per_pass = 0;      // Share of a micro-batch's time that even its smallest slice takes.
   double spread = 0;        // Standard deviation of the logarithm of a micro-batch's cost.
   double evaluation = 0;    // Time of a validation. In a script's own loop, all workers validate.
-  double reading = 1;       // Time of an audit's reading, relative to a real pass.
+  double audit_pass = 1;    // Time of an audit pass, relative to a real pass.
   std::uint64_t dummy = 0;  // Positions in the pass of a worker without a part.
 };
 
 // All workers run this script.
 struct Program {
-  std::uint64_t units = 32;  // As in protocol::Enroll, like the next two fields.
+  std::uint64_t global_batch = 32;  // As in protocol::Enroll, like the next two fields.
   std::uint64_t min_part = 1;
   std::uint64_t grain = 1;
   std::uint64_t steps = 100;      // The script's steps, unless it leaves its epochs early.

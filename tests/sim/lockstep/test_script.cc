@@ -16,7 +16,7 @@ using paceline::lockstep::Action;
 using paceline::lockstep::count_of;
 
 std::uint64_t capacity_of(const Setup& setup, WorkerId id) {
-  return setup.capacities.empty() ? setup.program.units
+  return setup.capacities.empty() ? setup.program.global_batch
                                   : setup.capacities[id.value % setup.capacities.size()];
 }
 
@@ -25,13 +25,14 @@ protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t proces
   const Program& program = setup.program;
   return {.process_id = process_id,
           .tensors = learner.tensors(),
-          .units = program.units,
+          .global_batch = program.global_batch,
           .min_part = program.min_part,
           .grain = program.grain,
           .capacity = capacity_of(setup, id),
           .epoch_steps = program.epoch_steps,
           .last_step = program.names_last_step ? program.steps : 0,
-          .checked_batch = program.multiple > 0 && !program.has_single_samples ? program.units : 0,
+          .checked_batch =
+              program.multiple > 0 && !program.has_single_samples ? program.global_batch : 0,
           .auditing = {program.multiple > 0, program.can_add_dry_runs, !program.can_add_dry_runs}};
 }
 
@@ -50,7 +51,7 @@ double Program::work(protocol::Range positions) const {
            (1 - effort.per_pass) * cost * static_cast<double>(count);
     at += count;
   }
-  return sum / static_cast<double>(units);
+  return sum / static_cast<double>(global_batch);
 }
 
 TestScript::TestScript(const Setup& setup, WorkerId id, std::uint64_t process_id, StepClock& clock,
@@ -116,8 +117,8 @@ bool TestScript::ask() {
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&TestScript::validate);
   if (action == Action::Train) return take_assignment();
-  if (action == Action::Audit || action == Action::Calibrate || action == Action::SitOut)
-    return go(&TestScript::end_audit, begin_readings());
+  if (action == Action::Audit || action == Action::Calibrate || action == Action::Idle)
+    return go(&TestScript::end_audit, begin_audit_passes());
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
   if (action == Action::Return) {
@@ -174,15 +175,15 @@ void TestScript::begin_phase() {
   options_.enroll.phase.epoch = loop_.epoch;
   // Nobody can train the backlog when a script ends a training without notice.
   if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
-    skip(paceline::lockstep::gaps(worker_.script().position.trained, step * program_.units));
+    skip(paceline::lockstep::gaps(worker_.script().position.trained, step * program_.global_batch));
   options_.enroll.process_id = ~options_.enroll.process_id;
   listener_.note(cat("begins a phase at step ", step));
   worker_.begin_phase(options_.enroll);
 }
 
-// A projection depends on the audited weights, so an audit fails if its workers have different
-// ones. Returns the time of the readings.
-Duration TestScript::begin_readings() {
+// A sketch depends on the audited weights, so an audit fails if its workers have different
+// ones. Returns the time of the audit passes.
+Duration TestScript::begin_audit_passes() {
   const paceline::lockstep::Assignment& assignment = worker_.script().assignment;
   const protocol::Audit& audit = assignment.audit;
   if (audit.number != 0 && (audit.number != audited_.first || program_.can_add_dry_runs)) {
@@ -196,7 +197,7 @@ Duration TestScript::begin_readings() {
     const double pass = to_seconds(clock_.next(now_, program_.work(range)));
     const Duration took =
         warm_up() + (audit.number == 0 ? from_seconds(pass) + compile(range.count)
-                                       : from_seconds(pass * program_.effort.reading));
+                                       : from_seconds(pass * program_.effort.audit_pass));
     total += took;
     const auto nanoseconds = static_cast<std::uint64_t>(took.count());
     if (audit.number == 0) {
@@ -267,7 +268,7 @@ bool TestScript::take_assignment() {
   follow_invitation();
   began_ = now_;
   ++steps_;
-  tallies_.clear();
+  reduced_flags_.clear();
   reset_step();
   const auto workers = static_cast<std::uint32_t>(setup_.cluster.speeds.size());
   const std::optional<Hang>& hang = program_.hang;
@@ -283,7 +284,7 @@ bool TestScript::take_assignment() {
     return go(&TestScript::load, is_slow ? program_.slow_load : Duration{});
   }
   skip(assignment.parts);
-  begin_readings();
+  begin_audit_passes();
   return go(&TestScript::end_step, std::chrono::milliseconds(1));
 }
 
@@ -293,14 +294,14 @@ void TestScript::skip(const paceline::lockstep::Ranges& parts) {
 
 bool TestScript::load() {
   longest_load_ = std::max({longest_load_, busy_until_ - busy_since_, Duration{1}});
-  readings_ = begin_readings();
-  worker_.rounds().count_overhead(readings_);
-  return go(&TestScript::begin_pass, readings_);
+  audit_time_ = begin_audit_passes();
+  worker_.rounds().count_overhead(audit_time_);
+  return go(&TestScript::begin_pass, audit_time_);
 }
 
-// In a script's own loop, a reading takes the place of the dummy.
+// In a script's own loop, an audit pass takes the place of the dummy.
 Duration TestScript::time_of_pass() {
-  if (size_of_pass() == 0 && readings_ > Duration{} && !program_.can_add_dry_runs) return {};
+  if (size_of_pass() == 0 && audit_time_ > Duration{} && !program_.can_add_dry_runs) return {};
   paceline::lockstep::Ranges parts = parts_of_pass();
   if (parts.empty()) parts = {{0, std::max(size_of_pass(), program_.effort.dummy)}};
   double work = 0;
@@ -342,7 +343,7 @@ bool TestScript::send_half() {
 bool TestScript::end_pass() {
   if (!sum_ || !is_shared()) return Script::end_pass();
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  worker_.rounds().gradient_step()->vote(vote());
+  worker_.rounds().gradient_step()->set_flags(flags());
   worker_.rounds().gradient_step()->offer(
       weight, weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
   if (!sum_->empty()) worker_.rounds().gradient_step()->gathered();
@@ -378,14 +379,15 @@ bool TestScript::await_outcome() {
   if (outcome == paceline::lockstep::Outcome::Wait) return false;
   const auto sum = std::exchange(sum_, nullptr);
   if (outcome == paceline::lockstep::Outcome::Resend) return go(&TestScript::end_pass);
-  is_void_ = outcome == paceline::lockstep::Outcome::Void;
+  is_void_ = outcome == paceline::lockstep::Outcome::Failed;
   if (is_void_) return go(&TestScript::end_exchange);
   const protocol::Commit& commit = worker_.script().commit;
   if (sum && sum->empty()) check("invariant 13: an all-reduce is committed before its end");
   for (std::size_t i = 0; sum && commit.weight > 0 && i < sum->size(); ++i)
     worker_.script().model()[i] = static_cast<float>((*sum)[i] / commit.weight);
-  if (commit.tally.result.seeds != vote().seeds) check("invariant 13: a tally lacks its votes");
-  tallies_.push_back(commit.tally);
+  if (commit.reduced_flags.result.seeds != flags().seeds)
+    check("invariant 13: the reduced flags lack those of a worker");
+  reduced_flags_.push_back(commit.reduced_flags);
   update(commit.weight);
   return go(&TestScript::end_exchange);
 }
@@ -407,11 +409,12 @@ void TestScript::update(double weight) {
 bool TestScript::end_step() {
   send_answers();
   Script::end_step();
-  readings_ = {};
+  audit_time_ = {};
   const protocol::Position& position = worker_.script().position;
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   Judge* const judge = listener_.judge();
-  if (judge && !is_void_ && !tallies_.empty()) check(judge->check_tallies(tallies_, position));
+  if (judge && !is_void_ && !reduced_flags_.empty())
+    check(judge->check_flags(reduced_flags_, position));
   listener_.stepped(options_.id, began_, position, has_trained);
   const bool breaks = !program_.breaks_in_step && is_past_break(position.step);
   return go(breaks ? &TestScript::flush : &TestScript::ask);

@@ -22,7 +22,7 @@ class TestScript final : public Script {
     virtual void fail(const std::string& what) = 0;  // Ignores an empty text.
     virtual void note(const std::string& text) = 0;
     virtual void stepped(WorkerId worker, Time began, const protocol::Position& position,
-                         bool has_trained) = 0;  // A step is void if its exchange has failed.
+                         bool has_trained) = 0;  // A step fails with its exchange.
     virtual void restored(const protocol::Position& before, const protocol::Position& now) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
     virtual void missed(const std::string& what) = 0;  // The first worker skips a validation.
@@ -69,7 +69,7 @@ class TestScript final : public Script {
   bool load();
   bool give_replica() { return serve(worker_.loop().finish(false)); }
   void begin_phase();
-  Duration begin_readings();
+  Duration begin_audit_passes();
   Duration compile(std::uint64_t size);
   Duration own_steps(double count) const;
   Duration warm_up();
@@ -93,13 +93,13 @@ class TestScript final : public Script {
   Time began_{};  // Start of the step.
   std::uint64_t steps_ = 0;
   std::uint64_t validated_ = 0;              // Step of the last validation.
-  Tallies tallies_;                          // Of the step.
+  FlagHistory reduced_flags_;                // Of the step.
   std::pair<std::uint64_t, float> audited_;  // An audit's number, and its projected weights.
   std::vector<protocol::Message> answers_;   // To the tasks of an audit or a calibration.
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
   std::uint64_t group_ = 0;                   // The group that it has joined.
-  Duration readings_{};                       // Their time in the open step.
+  Duration audit_time_{};                     // Their time in the open step.
   bool is_warm_ = false;
   bool has_ended_ = false;
   bool has_failed_ = false;

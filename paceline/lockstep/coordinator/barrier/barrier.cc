@@ -13,16 +13,16 @@ namespace paceline::lockstep {
 void Barrier::take(WorkerId worker, const protocol::Report& report) {
   if (worker == run_.roster.main()) sync_points_.take(report);
   if (!report.has_ended) return;
-  const std::uint64_t trained = report.is_sound ? count_of(report.position.trained) : 0;
+  const std::uint64_t trained = report.is_valid ? count_of(report.position.trained) : 0;
   ends_.trained = std::max(ends_.trained.value_or(0), trained);
-  if (report.is_sound) ends_.step = std::max(ends_.step, report.position.step);
+  if (report.is_valid) ends_.step = std::max(ends_.step, report.position.step);
 }
 
 void Barrier::advance() {
   PACELINE_CHECK(rounds_.is_empty(), "a barrier has no open round");
   awaited_ = unsettled(run_.roster);
   if (!awaited_.empty()) return;
-  run_.findings.take_if_any(sync_points_.follow_main());
+  run_.findings.take_if_any(sync_points_.update_main());
   BarrierView view{run_.roster, run_.progress, job_, ends_};
   do {
     update(view);
@@ -35,24 +35,24 @@ void Barrier::update(BarrierView& view) const {
     best = find_best_replica(run_.roster, job_.plan, snapshots_.replica());
   const std::uint64_t step = best ? best->position.step : 0;
   view.copies = {best && snapshots_.covers(best->position), snapshots_.is_fetching(),
-                 replication_.transfers.find_spare(best ? count_of(best->position.trained) : 0),
+                 replication_.transfers.find_backup(best ? count_of(best->position.trained) : 0),
                  run_.machines.has_newer_checkpoint({step, step})};
   if (view.stage < BarrierView::Stage::Main) return;
   view.sync_step = sync_step();
   view.main_needs = sync_points_.need(best->position, is_epoch_over(view));
-  BarrierView::Followers& followers = view.followers = {};
+  BarrierView::Recovering& recovering = view.recovering = {};
   for (const auto& [worker, member] : run_.roster.all()) {
     if (!member.report) continue;
-    if (member.state == MemberState::Follows) {
-      if (replication_.replay.is_near(worker)) followers.near.insert(worker);
+    if (member.state == MemberState::Replays) {
+      if (replication_.replay.is_near(worker)) recovering.near.insert(worker);
     } else {
-      if (replication_.replay.can_follow(worker)) followers.possible.insert(worker);
+      if (replication_.replay.can_recover(worker)) recovering.possible.insert(worker);
       if (best->worker && !scheduler_.dry_runs().is_aligned(worker, best->position.step) &&
           replication_.joiners.can_join(worker, *best->worker))
-        followers.joiners.insert(worker);
+        recovering.joiners.insert(worker);
     }
     if (worker == run_.roster.main())
-      followers.is_main_out_of_room = replication_.replay.is_out_of_room(worker);
+      recovering.is_main_out_of_room = replication_.replay.is_out_of_room(worker);
   }
 }
 
@@ -78,7 +78,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
     case Kind::Release:
       run_.out.send(worker_node(worker()), protocol::Goodbye{});
       scheduler_.remove(worker(), std::nullopt);
-      scheduler_.remove_dropouts();
+      scheduler_.remove_dropped();
       return true;
     case Kind::Enter:
       // The main script may wait until the status shows all other workers as out.
@@ -88,8 +88,8 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       run_.progress.enter(view.loop.value_or(Loop{view.best->position.epoch}));
       view.stage = Stage::Main;
       return true;
-    case Kind::Follow:
-      members_.follow(worker());
+    case Kind::Recover:
+      members_.recover(worker());
       view.stage = std::min(view.stage, Stage::Plan);  // The others need a plan without it.
       return true;
     case Kind::Join:
@@ -119,8 +119,8 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
       return;
     case Kind::Recall:
       return members_.recall(action.workers);
-    case Kind::FetchSpare:
-      return replication_.transfers.recover(view.copies.spare);
+    case Kind::FetchBackup:
+      return replication_.transfers.recover(view.copies.backup);
     case Kind::AwaitDisk:
       return run_.metrics.await_checkpoint(view.best ? view.best->position.step : 0);
     case Kind::Restart:
@@ -284,7 +284,7 @@ std::optional<Wait> Barrier::wait() const {
   for (const auto& [worker, share] : job_.plan.shares) {
     const Member* const member = run_.roster.find(worker);
     if (member == nullptr || awaited_.contains(worker) || member->has_left_loop()) continue;
-    if (member->has_sound_replica() && member->report->position.step >= run_.progress.step())
+    if (member->has_healthy_replica() && member->report->position.step >= run_.progress.step())
       wait.ready[worker] = 0;
   }
   return wait;
@@ -292,22 +292,22 @@ std::optional<Wait> Barrier::wait() const {
 
 // ---- the end of the run ----
 
-// A worker that hangs never reports. So without `is_patient`, this does not wait for all reports,
+// A worker that hangs never reports. So without `may_wait`, this does not wait for all reports,
 // and fetches the best replica of the workers that have reported.
-bool Barrier::secure(bool is_patient, bool is_ok) {
+bool Barrier::fetch_last(bool may_wait, bool is_ok) {
   const bool is_settled = rounds_.is_empty() && unsettled(run_.roster).empty();
-  if (!is_settled && (is_patient || snapshots_.is_fetching())) return false;
+  if (!is_settled && (may_wait || snapshots_.is_fetching())) return false;
   run_.guard.abandon_outlier();
   BarrierView view{run_.roster, run_.progress, job_, ends_};
   update(view);
   const BarrierAction action = decide(view);
-  if (is_patient && action.kind == BarrierAction::Kind::Recall) return perform(action, view);
-  replication_.transfers.recover(view.copies.spare);
-  if (view.copies.spare) return false;
+  if (may_wait && action.kind == BarrierAction::Kind::Recall) return perform(action, view);
+  replication_.transfers.recover(view.copies.backup);
+  if (view.copies.backup) return false;
   if (view.best && !view.copies.has_best) {
     using Kind = Snapshots::Kind;
     const BestReplica source =
-        is_ok && is_patient ? *view.best : find_prompt_source(run_.roster, *view.best);
+        is_ok && may_wait ? *view.best : find_prompt_source(run_.roster, *view.best);
     const bool is_complete = is_ok && is_result(run_.roster, source.position);
     if (!fetch(source, is_complete ? Kind::Result : Kind::Whole)) return false;
   }

@@ -35,7 +35,7 @@ class Barrier {
   void advance();
   // Fetches the best replica at the run's end. Returns true if the coordinator has it, or there is
   // none. Unless the run ends with Ok, the replica has all that a resume needs.
-  bool secure(bool is_patient, bool is_ok);
+  bool fetch_last(bool may_wait, bool is_ok);
 
  private:
   void update(BarrierView& view) const;

@@ -14,7 +14,7 @@ using Next = BarrierAction::Kind;
 struct ReplicaRank {
   bool is_usable = false;     // Its weights are not corrupt.
   std::uint64_t trained = 0;  // positions
-  bool is_sound = false;      // It has neither drifted, nor has its script changed it.
+  bool is_valid = false;      // It has neither drifted, nor has its script changed it.
   // Higher for a replica with fewer steps. Of two replicas that have trained the same positions,
   // the one with more steps has made a step that trained nothing.
   std::uint64_t unused_steps = 0;
@@ -30,12 +30,12 @@ std::uint64_t trained_by(const BestReplica& best) { return count_of(best.positio
 BarrierAction choose_replica(const BarrierView& view) {
   const std::optional<BestReplica>& best = view.best;
   const bool is_current =
-      best && trained_by(*best) / view.job.script.units >= view.progress.batches();
+      best && trained_by(*best) / view.job.script.global_batch >= view.progress.batches();
   const bool is_corrupt =
       best && best->worker && view.roster.at(*best->worker).health == Health::Corrupt;
   const std::set<WorkerId> stragglers = away(view.roster);
   if ((!is_current || is_corrupt) && !stragglers.empty()) return {Next::Recall, stragglers};
-  if (view.copies.spare) return {Next::FetchSpare};
+  if (view.copies.backup) return {Next::FetchBackup};
   // A new coordinator may not know how far the run has come.
   if (view.copies.is_disk_better && (!is_current || !view.progress.has_begun()))
     return {Next::AwaitDisk};
@@ -48,8 +48,8 @@ BarrierAction choose_replica(const BarrierView& view) {
 
 bool has_ended_with(const Roster& roster, WorkerId worker, const BestReplica& best) {
   const Member& member = roster.at(worker);
-  return worker != roster.main() && member.has_ended() && member.report->is_sound &&
-         !member.is_leaving && member.has_sound_replica() && best.position.step > 0 &&
+  return worker != roster.main() && member.has_ended() && member.report->is_valid &&
+         !member.is_leaving && member.has_healthy_replica() && best.position.step > 0 &&
          count_of(member.report->position.trained) >= trained_by(best);
 }
 
@@ -92,7 +92,7 @@ bool may_have_last_copy(const BarrierView& view, const Member& member) {
 bool awaits_next_training(const BarrierView& view, const Member& member) {
   if (!view.job.script.phase.lingers || view.roster.find(view.roster.main()) == nullptr)
     return false;
-  return member.has_ended() && member.report->is_sound && !member.is_leaving;
+  return member.has_ended() && member.report->is_valid && !member.is_leaving;
 }
 
 BarrierAction release_departing(const BarrierView& view) {
@@ -124,13 +124,13 @@ std::optional<BarrierAction> await_late_main(const BarrierView& view) {
   const WorkerId id = view.roster.main();
   const Member* const main = view.roster.find(id);
   if (main == nullptr || !main->is_available() || main->has_state(view.best->position)) return {};
-  if (main->state == MemberState::Back && view.followers.possible.contains(id))
-    return BarrierAction{Next::Follow, {id}};
+  if (main->state == MemberState::Back && view.recovering.possible.contains(id))
+    return BarrierAction{Next::Recover, {id}};
   const bool is_needed = !view.loop || view.best->position.step >= view.sync_step ||
-                         view.ends.is_complete || view.followers.is_main_out_of_room ||
+                         view.ends.is_complete || view.recovering.is_main_out_of_room ||
                          main->report->epoch < view.progress.loop().epoch;
   if (is_needed && main->state == MemberState::Late) return BarrierAction{Next::Recall, {id}};
-  if (is_needed && main->state == MemberState::Follows) return BarrierAction{Next::Wait};
+  if (is_needed && main->state == MemberState::Replays) return BarrierAction{Next::Wait};
   return {};
 }
 
@@ -176,7 +176,7 @@ BarrierAction end_epoch(const BarrierView& view) {
   return action;
 }
 
-// The next plan should include the followers that have nearly caught up.
+// The next plan should include the recovering workers that have nearly caught up.
 BarrierAction gather(const BarrierView& view) {
   const protocol::Position& position = view.best->position;
   const std::uint64_t epoch = view.progress.loop().epoch;
@@ -187,7 +187,7 @@ BarrierAction gather(const BarrierView& view) {
     if (view.job.plan.shares.empty() && member.has_weights(position) &&
         member.report->epoch < epoch)
       action.epoch_ends.emplace_back(worker, member.report->epoch);
-    if (view.followers.near.contains(worker) && !member.has_state(position))
+    if (view.recovering.near.contains(worker) && !member.has_state(position))
       action.workers.insert(worker);
   }
   for (const auto& end : skipped_epochs(view.roster, view.job.plan, epoch))
@@ -197,7 +197,7 @@ BarrierAction gather(const BarrierView& view) {
 }
 
 // A worker of the next plan may catch up first, if the last plan's workers can train meanwhile.
-std::optional<WorkerId> find_follower(const BarrierView& view) {
+std::optional<WorkerId> find_recovering(const BarrierView& view) {
   const protocol::Position& position = view.best->position;
   const Plan& plan = *view.proposal->plan;
   const bool replays = exchanges_gradients(plan.mode);
@@ -208,8 +208,8 @@ std::optional<WorkerId> find_follower(const BarrierView& view) {
     const bool is_ready = replays ? member.has_state(position) : member.has_weights(position);
     if (view.job.plan.shares.contains(worker) && is_ready) capacity += member.script.capacity;
   }
-  if (capacity < view.job.script.units) return std::nullopt;
-  for (const WorkerId worker : replays ? view.followers.possible : view.followers.joiners) {
+  if (capacity < view.job.script.global_batch) return std::nullopt;
+  for (const WorkerId worker : replays ? view.recovering.possible : view.recovering.joiners) {
     if (plan.shares.contains(worker) && !view.roster.at(worker).has_weights(position))
       return worker;
   }
@@ -237,10 +237,10 @@ BarrierAction start_plan(const BarrierView& view) {
     wait.epoch_ends.emplace_back(worker, has_weights ? member.report->epoch : epoch);
   }
   if (!wait.workers.empty()) return wait;
-  const std::optional<WorkerId> follower = find_follower(view);
-  if (follower && begin.needs_optimizer) return {Next::Follow, {*follower}};
+  const std::optional<WorkerId> worker = find_recovering(view);
+  if (worker && begin.needs_optimizer) return {Next::Recover, {*worker}};
   if (proposal.activity == Activity::Broadcast) return {Next::Broadcast};
-  return follower ? BarrierAction{Next::Join, {*follower}} : begin;
+  return worker ? BarrierAction{Next::Join, {*worker}} : begin;
 }
 
 }  // namespace
@@ -294,7 +294,7 @@ std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& p
     const bool is_usable = member.health != Health::Corrupt;
     const ReplicaRank rank{.is_usable = is_usable,
                            .trained = is_usable ? count_of(position.trained) : 0,
-                           .is_sound = member.report->is_sound && member.health == Health::Sound,
+                           .is_valid = member.report->is_valid && member.health == Health::Healthy,
                            .unused_steps = UINT64_MAX - position.step,
                            .is_in_plan = plan.shares.contains(worker),
                            .epoch = position.epoch,
@@ -325,7 +325,7 @@ bool is_result(const Roster& roster, const protocol::Position& position) {
   const Member& main = roster.at(roster.main());
   if (main.script.last_step == 0) return false;  // A plain loop may have stopped early.
   const std::uint64_t end = std::max(main.script.last_step, main.report->until);
-  return count_of(position.trained) / main.script.units >= end;
+  return count_of(position.trained) / main.script.global_batch >= end;
 }
 
 std::optional<Loop> find_loop(const BarrierView& view) {

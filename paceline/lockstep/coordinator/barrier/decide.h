@@ -42,10 +42,10 @@ struct BarrierView {
   struct Copies {
     bool has_best = false;  // The coordinator's snapshot has seen as much as the best replica.
     bool is_fetching = false;
-    std::optional<WorkerId> spare = {};  // The keeper of a spare that is better still.
+    std::optional<WorkerId> backup = {};  // The keeper of a backup that is better still.
     bool is_disk_better = false;  // Another machine has a checkpoint beyond the best replica.
   };
-  struct Followers {
+  struct Recovering {
     std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.
     std::set<WorkerId> near = {};
     bool is_main_out_of_room = false;
@@ -61,7 +61,7 @@ struct BarrierView {
   Copies copies = {};
   // Epoch and end of the best replica's loop. Null unless a worker that can still train has it.
   std::optional<Loop> loop = {};
-  Followers followers = {};
+  Recovering recovering = {};
   std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
   std::optional<Proposal> proposal = {};  // Null while a dry run holds the barrier.
@@ -70,16 +70,16 @@ struct BarrierView {
 struct BarrierAction {
   enum class Kind : std::uint8_t {
     // These end a pass through the barrier.
-    Wait,        // The barrier waits for these workers.
-    Recall,      // The run needs these stragglers.
-    FetchSpare,  // The coordinator fetches the spare that this worker keeps.
-    AwaitDisk,   // The agent fetches another machine's checkpoint, or gives up on it.
-    Restart,     // No replica is left, so these scripts restart.
-    Revive,      // No worker that can train has the best replica, so this one gets it.
-    ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
-    EndEpoch,    // The worker may give a snapshot first.
-    Broadcast,   // One merge brings the best weights to the plan's workers.
-    Begin,       // The run adopts the plan, and these workers get the best replica.
+    Wait,         // The barrier waits for these workers.
+    Recall,       // The run needs these stragglers.
+    FetchBackup,  // The coordinator fetches the backup that this worker keeps.
+    AwaitDisk,    // The agent fetches another machine's checkpoint, or gives up on it.
+    Restart,      // No replica is left, so these scripts restart.
+    Revive,       // No worker that can train has the best replica, so this one gets it.
+    ServeMain,    // The main script is at a sync point. If it is named, it gets the best replica.
+    EndEpoch,     // The worker may give a snapshot first.
+    Broadcast,    // One merge brings the best weights to the plan's workers.
+    Begin,        // The run adopts the plan, and these workers get the best replica.
     // After these the barrier decides again.
     Accept,    // The run goes on from the best replica.
     Complete,  // The training is over.
@@ -88,7 +88,7 @@ struct BarrierAction {
     // The run adopts the epoch of the best replica. These workers stay, although their scripts have
     // ended.
     Enter,
-    Follow,   // The worker catches up while the others train.
+    Recover,  // The worker catches up while the others train.
     Join,     // The worker gets the base of merges while the others train.
     Proceed,  // The main script needs nothing.
     Propose,  // The scheduler proposes the next plan.

@@ -82,7 +82,7 @@ TEST_F(DecideTest, TheFirstCaseThatFitsSaysWhetherAWorkerMayLeave) {
     member.is_leaving = has(Leaving);
     member.report = at_step(row.step);
     member.report->has_ended = has(Ended);
-    member.report->is_sound = !has(Unsound);
+    member.report->is_valid = !has(Unsound);
     if (has(Silent)) member.report.reset();
     ends.is_complete = has(Complete);
     protocol::Enroll script = job.script;

@@ -24,7 +24,7 @@ void SyncPoints::take(const protocol::Report& report_of_main) {
 }
 
 // The new main script may have passed the sync point already. It then waits, and reports no more.
-SyncPoints::Remark SyncPoints::follow_main() {
+SyncPoints::Remark SyncPoints::update_main() {
   if (std::exchange(main_, run_.roster.main()) == run_.roster.main()) return {};
   const Member* const main = run_.roster.find(main_);
   if (main == nullptr || !main->report) return {};
@@ -90,7 +90,7 @@ SyncPoints::Remark SyncPoints::resume() {
 SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
   const auto batch_seconds = [&](WorkerId worker) {
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
-    return time ? time->of(job_.script.units) : HUGE_VAL;
+    return time ? time->of(job_.script.global_batch) : HUGE_VAL;
   };
   const WorkerId main = run_.roster.main();
   const WorkerId fastest = std::ranges::min(run_.roster.present(), {}, batch_seconds);

@@ -28,7 +28,7 @@ class SyncPoints {
 
   void take(const protocol::Report& report_of_main);
   // Call it at each barrier. Another worker may have become the main one.
-  Remark follow_main();
+  Remark update_main();
   std::uint64_t limit() const;  // The step before which the rounds must end.
   Need need(const protocol::Position& best, bool is_epoch_over) const;
   Remark note(Need need);  // The barrier acts on it.

@@ -12,7 +12,7 @@ namespace paceline::lockstep {
 namespace {
 
 constexpr double kTwoHeartbeats = 1.1;  // seconds
-constexpr Duration kNameSilence = std::chrono::seconds(3);
+constexpr Duration kSilenceWarning = std::chrono::seconds(3);
 
 }  // namespace
 
@@ -116,7 +116,7 @@ std::vector<WorkerId> Liveness::tick(double bytes) {
   const bool is_main_busy = main && main->report && (main->has_left_loop() || !main->is_idle());
   if (was_frozen || roster.can_train(run_.progress.rule()) || is_main_busy) last_present_ = now();
   for (WorkerId id{0}; id.value < ranks(); ++id.value) {
-    if (now() - slots_[id.value].heard >= kLongestStall) give_up(id);
+    if (now() - slots_[id.value].heard >= kMaxStall) give_up(id);
   }
   std::vector<WorkerId> found;
   for (const auto& [worker, member] : roster.all()) {
@@ -124,9 +124,9 @@ std::vector<WorkerId> Liveness::tick(double bytes) {
     if (was_frozen) slot.heard = now();
     const double transfer = run_.links.is_known(worker) ? run_.links.of(worker).seconds(bytes) : 0;
     const Duration silence = now() - slot.heard - from_seconds(2 * transfer);
-    if (member.state == MemberState::Late && silence < kLongestStall) continue;
+    if (member.state == MemberState::Late && silence < kMaxStall) continue;
     if (silence > run_.options.timeouts.silence) found.push_back(worker);
-    if (std::exchange(slot.is_named, silence > kNameSilence) || !slot.is_named) continue;
+    if (std::exchange(slot.is_named, silence > kSilenceWarning) || !slot.is_named) continue;
     run_.out.log(core::Level::Warning,
                  cat("worker ", worker, " has been silent for ",
                      fixed(to_seconds(now() - slot.heard), 0), " s"),
@@ -149,7 +149,7 @@ std::vector<WorkerId> Liveness::awaited() const {
   return found;
 }
 
-bool Liveness::is_deserted() const {
+bool Liveness::has_no_workers() const {
   for (WorkerId id{0}; id.value < ranks(); ++id.value) {
     if (!is_gone(id) || run_.roster.find(id)) return false;
   }

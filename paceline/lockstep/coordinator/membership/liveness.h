@@ -11,7 +11,7 @@ namespace paceline::lockstep {
 struct RunState;
 
 // Time after which a straggler that says nothing counts as lost.
-inline constexpr Duration kLongestStall = std::chrono::minutes(10);
+inline constexpr Duration kMaxStall = std::chrono::minutes(10);
 
 // Detects failures, and knows which absent workers may still come. A frozen machine closes no link,
 // so only its silence shows the loss. A worker that restarts or sends a large replica is silent
@@ -35,10 +35,10 @@ class Liveness {
   bool is_banned(WorkerId worker) const {
     return slots_[worker.value].violations >= kMaxViolations;
   }
-  bool is_deserted() const;  // No worker is there, and none comes back.
+  bool has_no_workers() const;  // No worker is there, and none comes back.
   // Returns the last time at which the workers could train, or the main script was busy.
-  Time deserted_since() const { return last_present_; }
-  void restart_clock() { last_present_ = now(); }  // of deserted_since()
+  Time no_workers_since() const { return last_present_; }
+  void restart_clock() { last_present_ = now(); }  // of no_workers_since()
 
   void update(
       const core::Machines::Change& change);  // The workers that are gone are removed already.

@@ -18,7 +18,7 @@ TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeB
     run.liveness.tick(0);
     EXPECT_EQ(run.stats.failures.size(), process - 1);
   }
-  wait(kLongestStall);
+  wait(kMaxStall);
   EXPECT_TRUE(run.liveness.tick(0).empty()) << "the coordinator itself was frozen";
   EXPECT_EQ(run.stats.failures.size(), 2U);
 }

@@ -25,7 +25,7 @@ void Membership::enroll(WorkerId worker, const protocol::Enroll& script) {
 void Membership::remove(WorkerId id, std::optional<core::Failure> failure) {
   const Member& member = roster_.at(id);
   // The summary names the workers that were idle until the end.
-  const bool has_stayed = !failure && member.has_ended() && member.report->is_sound;
+  const bool has_stayed = !failure && member.has_ended() && member.report->is_valid;
   if (!has_stayed || run_.stats_of(id).state != Metrics::State::Idle)
     run_.metrics.set_state(id, Metrics::State::Out);
   run_.metrics.clear_share(id);
@@ -72,12 +72,12 @@ void Membership::worsen(WorkerId id, Health found) {
 
 void Membership::invalidate_replica(WorkerId worker, Health found) {
   worsen(worker, found);
-  replication_.transfers.distrust(worker);
+  replication_.transfers.invalidate(worker);
 }
 
 // A suspect is idle while others compute its samples. The main script must run to its end, so a
 // main worker that is banned is idle for good.
-std::vector<WorkerId> Membership::follow_guard() {
+std::vector<WorkerId> Membership::apply_guard() {
   std::vector<WorkerId> banned;
   for (const WorkerId worker : roster_.present()) {
     Member& member = roster_.edit(worker);
@@ -88,7 +88,7 @@ std::vector<WorkerId> Membership::follow_guard() {
   }
   if (!run_.guard.suspect() || roster_.can_train(run_.progress.rule())) return banned;
   run_.guard.abandon_outlier();
-  return follow_guard();
+  return apply_guard();
 }
 
 // ---- from being late to training again ----
@@ -108,10 +108,10 @@ void Membership::recall(const std::set<WorkerId>& workers) {
   }
 }
 
-void Membership::follow(WorkerId worker) {
-  replication_.replay.follow(worker);
-  roster_.apply(worker, MemberEvent::Follow);
-  advance_followers();
+void Membership::recover(WorkerId worker) {
+  replication_.replay.recover(worker);
+  roster_.apply(worker, MemberEvent::Recover);
+  advance_recoveries();
 }
 
 void Membership::join(WorkerId worker, WorkerId source) {
@@ -135,12 +135,12 @@ std::uint64_t Membership::restore(WorkerId worker, const Replica& replica, bool 
 void Membership::advance() {
   // The means reach a straggler's process even while its script stalls.
   for (const WorkerId worker : roster_.behind()) replication_.merge_log.feed(worker, run_.out);
-  advance_followers();
+  advance_recoveries();
   for (const WorkerId id : roster_.present()) serve_joiner(id, replication_.joiners.next(id));
   replication_.joiners.pin_merges();
 }
 
-void Membership::advance_followers() {
+void Membership::advance_recoveries() {
   Replayer& replay = replication_.replay;
   for (const WorkerId id : roster_.present()) {
     CatchUpStep step = replay.next(id);
@@ -149,7 +149,7 @@ void Membership::advance_followers() {
       replay.await_copy(id, restore(id, *replication_.snapshots.replica()));
     if (step != CatchUpStep::Fail) continue;
     replay.forget(id);
-    roster_.apply(id, MemberEvent::FailToFollow);
+    roster_.apply(id, MemberEvent::FailToRecover);
   }
 }
 

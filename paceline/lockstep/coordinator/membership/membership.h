@@ -10,7 +10,7 @@ namespace paceline::lockstep {
 // this class does the rest. It also carries out what Replayer and Joiners decide.
 //
 // Invariants: (1) each order counts as a round, so that an older report cannot pass for its answer;
-// (2) when a replica is invalidated, so are the snapshot and the spares that were copied from it.
+// (2) when a replica is invalidated, so are the snapshot and the backups that were copied from it.
 class Membership {
  public:
   Membership(RunState& run, Replication& replication) : run_(run), replication_(replication) {}
@@ -30,18 +30,18 @@ class Membership {
   void worsen(WorkerId worker, Health found);
   // Like worsen(), but it also discards the copies of the worker's replica.
   void invalidate_replica(WorkerId worker, Health found);
-  void heal(WorkerId member) { roster_.edit(member).health = Health::Sound; }
+  void heal(WorkerId member) { roster_.edit(member).health = Health::Healthy; }
   void quarantine(WorkerId suspect) { roster_.edit(suspect).is_quarantined = true; }
   // Quarantines the workers that the gradient guard suspects or has banned, and frees all others.
   // Returns the banned workers that the caller must expel.
-  std::vector<WorkerId> follow_guard();
+  std::vector<WorkerId> apply_guard();
 
   // ---- from being late to training again
   // The others go on without the straggler. It gets a RollCall, which it answers when it is back.
   void mark_late(WorkerId straggler);
   // The run cannot go on without these workers, so it waits as for any other.
   void recall(const std::set<WorkerId>& workers);
-  void follow(WorkerId worker);
+  void recover(WorkerId worker);
   void join(WorkerId worker, WorkerId source);
   // Sends the replica, and returns the round that this counts as.
   std::uint64_t restore(WorkerId worker, const Replica& replica, bool needs_optimizer = true);
@@ -49,7 +49,7 @@ class Membership {
   void advance();
 
  private:
-  void advance_followers();
+  void advance_recoveries();
   void serve_joiner(WorkerId worker, CatchUpStep step);
   std::uint64_t new_round(WorkerId id) { return roster_.assign(id, run_.progress.next_round()); }
 

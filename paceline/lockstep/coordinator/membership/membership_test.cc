@@ -20,7 +20,8 @@ TEST_F(MembershipTest, AStragglerThatHasFailedToFollowNeedsACopy) {
   members.take(kSecond, at_step(5, run.progress.last_round()));
   EXPECT_EQ(state, MemberState::Back);
   using enum MemberEvent;
-  for (const MemberEvent event : {Follow, FailToFollow, Idle, Follow}) roster.apply(kSecond, event);
+  for (const MemberEvent event : {Recover, FailToRecover, Idle, Recover})
+    roster.apply(kSecond, event);
   EXPECT_EQ(state, MemberState::NeedsCopy);
 }
 

@@ -15,7 +15,7 @@ bool Member::has_replica() const {
 }
 
 bool Member::has_weights(const protocol::Position& position) const {
-  return has_sound_replica() && report->position.weights == position.weights &&
+  return has_healthy_replica() && report->position.weights == position.weights &&
          report->position.step == position.step && report->position.trained == position.trained;
 }
 
@@ -28,14 +28,14 @@ void Roster::apply(WorkerId member, MemberEvent event) {
   using enum MemberState;
   // clang-format off
   constexpr MemberState kNext[][8] = {
-      //               MarkLate Recall    Idle       Follow     FailToFollow Rejoin   Join   Arrive
-      /* Current   */ {Late,    Current,  Current,   Follows,   Current,     Current, Joins, Current},
-      /* Late      */ {Late,    Recalled, Back,      Follows,   Late,        Current, Joins, Late},
-      /* Recalled  */ {Late,    Recalled, Back,      Follows,   Recalled,    Current, Joins, Recalled},
-      /* Back      */ {Late,    Recalled, Back,      Follows,   Back,        Current, Joins, Back},
-      /* Follows   */ {Late,    Recalled, Follows,   Follows,   NeedsCopy,   Current, Joins, Follows},
+      //               MarkLate Recall    Idle       Recover    FailToRecover Rejoin  Join   Arrive
+      /* Current   */ {Late,    Current,  Current,   Replays,   Current,     Current, Joins, Current},
+      /* Late      */ {Late,    Recalled, Back,      Replays,   Late,        Current, Joins, Late},
+      /* Recalled  */ {Late,    Recalled, Back,      Replays,   Recalled,    Current, Joins, Recalled},
+      /* Back      */ {Late,    Recalled, Back,      Replays,   Back,        Current, Joins, Back},
+      /* Replays   */ {Late,    Recalled, Replays,   Replays,   NeedsCopy,   Current, Joins, Replays},
       /* NeedsCopy */ {Late,    Recalled, NeedsCopy, NeedsCopy, NeedsCopy,   Current, Joins, NeedsCopy},
-      /* Joins     */ {Late,    Recalled, Joins,     Follows,   Joins,       Current, Joins, Back},
+      /* Joins     */ {Late,    Recalled, Joins,     Replays,   Joins,       Current, Joins, Back},
   };
   // clang-format on
   MemberState& state = edit(member).state;
@@ -68,11 +68,11 @@ std::vector<WorkerId> Roster::behind() const {
   return found;
 }
 
-// A script that is not sound may still have ended for good, for example after it has loaded its
-// best weights. Only if it is also leaving, it may start again, and does not count as ended.
+// A script with an invalid replica may have ended for good, for example after it has loaded its
+// best weights. If it is also leaving, it may start again, so it does not count as ended.
 bool Roster::has_main_ended() const {
   const Member* const own = find(main());
-  return own != nullptr && own->has_ended() && (own->report->is_sound || !own->is_leaving);
+  return own != nullptr && own->has_ended() && (own->report->is_valid || !own->is_leaving);
 }
 
 bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
@@ -82,7 +82,7 @@ bool Roster::covers_a_batch(const protocol::PartRule& rule) const {
     if (member.is_quarantined || member.is_leaving || member.has_ended()) continue;
     const protocol::Enroll& script = member.script;
     batch = batching_of(script, rule);
-    if (script.capacity >= script.units) return true;
+    if (script.capacity >= script.global_batch) return true;
     workers.push_back({{0, 1}, script.capacity});
   }
   return sync::divide(batch, workers).has_value();

@@ -16,7 +16,7 @@ inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
 
 // The state of a worker's weights, from good to bad.
 enum class Health : std::uint8_t {
-  Sound,
+  Healthy,
   Drifted,   // They differ from those of the others, whatever their id says.
   Corrupt,   // They are corrupt, or lack a step that they claim.
   Diverged,  // They are not finite, so they count as no replica.
@@ -27,8 +27,8 @@ enum class MemberState : std::uint8_t {
   Late,       // It is a straggler, and nobody waits for it.
   Recalled,   // The run needs it, and waits for its report.
   Back,       // The next barrier decides how it catches up.
-  Follows,    // It catches up while the others train.
-  NeedsCopy,  // It could not follow, so a barrier gives it a copy.
+  Replays,    // It catches up while the others train.
+  NeedsCopy,  // It could not catch up, so a barrier gives it a copy.
   Joins,      // It gets the base of merges while the others train. It is not a straggler.
 };
 
@@ -37,8 +37,8 @@ enum class MemberEvent : std::uint8_t {
   MarkLate,
   Recall,
   Idle,
-  Follow,
-  FailToFollow,
+  Recover,
+  FailToRecover,
   Rejoin,
   Join,
   Arrive
@@ -53,7 +53,7 @@ struct Member {
   Time told_at{};                                // Time at which the coordinator has sent `told`.
   std::vector<protocol::Finding> findings = {};  // Kept only until the run admits the worker.
   bool is_leaving = false;
-  Health health = Health::Sound;
+  Health health = Health::Healthy;
   MemberState state = MemberState::Current;
   bool is_quarantined = false;  // The run does not trust its gradients now.
 
@@ -63,9 +63,9 @@ struct Member {
   bool has_left_loop() const {
     return report && told && told->epoch == report->epoch && told->until == report->until;
   }
-  bool catches_up() const { return state == MemberState::Follows || state == MemberState::Joins; }
+  bool catches_up() const { return state == MemberState::Replays || state == MemberState::Joins; }
   bool has_replica() const;
-  bool has_sound_replica() const { return has_replica() && health == Health::Sound; }
+  bool has_healthy_replica() const { return has_replica() && health == Health::Healthy; }
   bool has_weights(const protocol::Position& position) const;
   bool has_state(const protocol::Position& position) const;  // Weights and optimizer state.
   bool has_ended() const { return report && report->has_ended; }

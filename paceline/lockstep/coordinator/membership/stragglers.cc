@@ -94,7 +94,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   // The worker was late twice without a step in between, so it has probably become slow. The run
   // can measure its new speed only if it waits for a few of its steps.
   const auto record = records_.find(worker);
-  if (record != records_.end() && record->second.is_relapse &&
+  if (record != records_.end() && record->second.is_repeated &&
       run_.step_times.steps(worker) < record->second.steps + kStepsToMeasure) {
     return 2 * to_seconds(record->second.away);
   }
@@ -102,7 +102,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const double compiling = kSlowerCompiler * run_.step_times.warm_up_seconds();
   if (!run_.step_times.of(worker)) return kWarmUpSeconds + compiling + kUnknownSlowdown * worked;
   if (wait.audit_seconds) return kAuditSeconds + compiling + link + 2 * *wait.audit_seconds;
-  if (member.state == MemberState::Follows) return replication_.replay.seconds_left(worker);
+  if (member.state == MemberState::Replays) return replication_.replay.seconds_left(worker);
   const auto share = job_.plan.shares.find(worker);
   const Candidate own = run_.step_times.describe(worker, job_.planner_input.batch);
   double resize = 0;
@@ -132,9 +132,9 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
 // everybody. `stretch` scales the predictions by that factor.
 double Stragglers::timeout(const Wait& wait) const {
   double due = 0;
-  const auto is_spare = [&](WorkerId worker) { return is_optional(worker, wait); };
-  const bool awaits_readings = wait.audit_seconds && !wait.is_in_step && wait.merge_bytes == 0;
-  if (awaits_readings || std::ranges::all_of(wait.awaited, is_spare)) {
+  const auto can_skip = [&](WorkerId worker) { return is_optional(worker, wait); };
+  const bool awaits_audit = wait.audit_seconds && !wait.is_in_step && wait.merge_bytes == 0;
+  if (awaits_audit || std::ranges::all_of(wait.awaited, can_skip)) {
     for (const WorkerId worker : wait.awaited) due = std::max(due, expected(worker, wait, 1));
     return due;
   }
@@ -160,7 +160,7 @@ double Stragglers::timeout(const Wait& wait) const {
   if (wait.is_in_step) price += attempts * stretch * job_.plan.step_seconds;
   for (const WorkerId worker : wait.awaited) {
     due = std::max(due, expected(worker, wait, stretch));
-    price += replication_.price(worker);
+    price += replication_.recovery_seconds(worker);
   }
   // Without the straggler, the others train more slowly than the plan. At half the speed, a second
   // of waiting loses only half a second of progress, so the run waits twice as long.
@@ -184,8 +184,8 @@ void Stragglers::begin_stall(const Wait& wait) {
   }
   for (const WorkerId worker : wait.awaited) {
     const std::uint64_t steps = run_.step_times.steps(worker);
-    const bool is_relapse = records_.contains(worker) && records_[worker].steps == steps;
-    records_[worker] = {since, now - since, steps, is_relapse};
+    const bool is_repeated = records_.contains(worker) && records_[worker].steps == steps;
+    records_[worker] = {since, now - since, steps, is_repeated};
     stall.worker = worker;
     run_.metrics.begin_stall(stall);
   }
@@ -214,8 +214,7 @@ std::set<WorkerId> Stragglers::late() const {
   const std::vector<WorkerId> behind = run_.roster.behind();
   std::set<WorkerId> found(behind.begin(), behind.end());
   for (const auto& [worker, record] : records_) {
-    if (record.away_since && run_.out.now() - *record.away_since < kLongestStall)
-      found.insert(worker);
+    if (record.away_since && run_.out.now() - *record.away_since < kMaxStall) found.insert(worker);
   }
   return found;
 }

@@ -72,9 +72,9 @@ class Stragglers {
   };
   struct Record {
     std::optional<Time> away_since;
-    Duration waited{};        // The others' wait before its last stall.
-    std::uint64_t steps = 0;  // Its steps before that stall.
-    bool is_relapse = false;  // It had made no step since the stall before.
+    Duration waited{};         // The others' wait before its last stall.
+    std::uint64_t steps = 0;   // Its steps before that stall.
+    bool is_repeated = false;  // It had made no step since the stall before.
     Duration away{};
   };
 

@@ -6,7 +6,7 @@
 namespace paceline::lockstep {
 namespace {
 
-// Factor in favour of the main worker when the trainer is chosen. The user sees the main script's
+// Bonus for the main worker in the choice of the reference worker. The user sees the main script's
 // losses, so that script should train unless another worker is clearly faster.
 constexpr double kMainBonus = 1.25;
 constexpr const char* kCannotAudit = "it lacks the script's DataLoader or optimizer";
@@ -16,7 +16,7 @@ constexpr const char* kTooSlow = "its other workers have become too slow";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
 bool holds_batch(const protocol::Enroll& script) {
-  return script.capacity >= script.units && !script.auditing.cuts_batches;
+  return script.capacity >= script.global_batch && !script.auditing.has_sub_batches;
 }
 
 bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
@@ -24,7 +24,9 @@ bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
 // In a script's own loop, the other workers make one step of an audit without the fastest one. That
 // step is slow if the fastest one usually computes most of the batch.
 bool has_costly_audits(const Plan& plan, const protocol::Enroll& script) {
-  const auto is_dominant = [&](const auto& share) { return 5 * share.second >= 3 * script.units; };
+  const auto is_dominant = [&](const auto& share) {
+    return 5 * share.second >= 3 * script.global_batch;
+  };
   return shares_steps(plan) && !script.auditing.can_add_dry_runs &&
          std::ranges::any_of(plan.shares, is_dominant);
 }
@@ -56,10 +58,10 @@ void Audits::take(const protocol::Finding& finding) {
   run_.progress.set_rule(rule);
 }
 
-void Audits::take(WorkerId worker, const protocol::Projection& projection) {
-  const std::uint64_t positions = attempt_ ? attempt_->take(worker, projection) : 0;
+void Audits::take(WorkerId worker, const protocol::Projection& sketch) {
+  const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
   if (positions == 0) return;
-  run_.step_times.observe(worker, positions, projection);
+  run_.step_times.observe(worker, positions, sketch);
   schedule_.note_reader(worker);
 }
 
@@ -67,7 +69,7 @@ void Audits::forget(WorkerId worker) {
   if (!attempt_ || attempt_->drop(worker)) return;
   // A retry counts towards the audit's limit only if the worker's speed was known. A newcomer may
   // just be slow, and the next plan will allow for that.
-  if (run_.step_times.of(worker)) follow(judge_.retry(kOftenLate));
+  if (run_.step_times.of(worker)) apply(judge_.retry(kOftenLate));
   restart();
 }
 
@@ -77,28 +79,28 @@ std::vector<protocol::Finding> Audits::review() {
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
   const std::optional<AuditDecision> decision = judge_.judge(*attempt_, steps_.begin, may_overflow);
   if (!decision) return {};
-  return follow(*decision);
+  return apply(*decision);
 }
 
 bool Audits::explains_drift() const {
   return attempt_ && !stats_.shared && !job_.planner_input.user.must_split;
 }
 
-std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
+std::vector<protocol::Finding> Audits::apply(AuditDecision decision) {
   using enum AuditDecision::Next;
-  run_.metrics.count_audit(decision.audit_result, decision.doubt, decision.limit);
+  run_.metrics.count_audit(decision.audit_result, decision.warning, decision.limit);
   if (decision.next == Control) attempt_->add_controls();
   if (decision.next == Extend) attempt_->extend();
   if (decision.next == Enlarge) attempt_->enlarge();
   if (decision.next < Retry) return {};
   if (decision.next == End) {
     // A background audit has compared no two workers, and the first audit of many workers has left
-    // out the trainer. So another audit must follow.
+    // out the reference worker. So another audit must follow.
     schedule_.require(attempt_ && (is_background() ||
                                    (attempt_->team().has_many() && attempt_->team().is_first)));
     const Time now = run_.out.now();
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,
-                  !decision.doubt.empty());
+                  !decision.warning.empty());
   }
   attempt_.reset();
   protocol::PartRule rule = run_.progress.rule();
@@ -114,8 +116,8 @@ bool Audits::can_compare() const {
          run_.progress.rule().audit_result < protocol::AuditResult::Differs;
 }
 
-// The trainer's first step includes the warm-up, so only a second whole step shows the time of one
-// machine. Many workers do not wait for that.
+// The reference worker's first step includes the warm-up, so only a second whole step shows the
+// time of one machine. Many workers do not wait for that.
 bool Audits::needs_whole_step(const Plan& plan) const {
   return plan.shares.size() <= kFewWorkers && !run_.step_times.of(*fastest(plan));
 }
@@ -126,11 +128,11 @@ bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
   return schedule_.is_required() || needs_whole_step(plan) || is_scheduled(step);
 }
 
-Needs::Readings Audits::needed_readings(const Plan& plan, std::uint64_t step) const {
-  if (is_due(plan, step)) return Needs::Readings::InSteps;
+Needs::Audit Audits::needed_audit(const Plan& plan, std::uint64_t step) const {
+  if (is_due(plan, step)) return Needs::Audit::InSteps;
   const bool lacks_first = shares_steps(plan) && can_compare() &&
                            run_.progress.rule().audit_result == protocol::AuditResult::None;
-  return lacks_first || is_background() ? Needs::Readings::InBackground : Needs::Readings::None;
+  return lacks_first || is_background() ? Needs::Audit::InBackground : Needs::Audit::None;
 }
 
 bool Audits::is_near_end(std::uint64_t step) const {
@@ -140,7 +142,7 @@ bool Audits::is_near_end(std::uint64_t step) const {
                                has_costly_audits(job_.plan, job_.script));
 }
 
-// An epoch's last step may be too short for the readings.
+// An epoch's last step may be too short for the audit passes.
 bool Audits::may_be_short(std::uint64_t step) const {
   const protocol::Enroll& script = job_.script;
   return script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
@@ -164,18 +166,18 @@ double Audits::gap() const {
       AuditSchedule::gap_near_ends(script, run_.progress.step() + half_of_rest, true));
 }
 
-// Says whether the plan's other workers can make a step while the trainer reads. That step may take
-// `slowdown` times as long as the trainer's whole step.
-bool Audits::can_step_without(WorkerId trainer, double slowdown) const {
+// Says whether the plan's other workers can make a step during the reference pass. That step may
+// take `slowdown` times as long as the reference worker's whole step.
+bool Audits::can_step_without(WorkerId reference, double slowdown) const {
   std::vector<sync::Capability> others;
   for (const auto& [worker, share] : job_.plan.shares) {
     const std::optional<sync::StepTime> time = run_.step_times.bound(worker);
-    if (worker != trainer && time && run_.roster.find(worker) != nullptr)
+    if (worker != reference && time && run_.roster.find(worker) != nullptr)
       others.push_back({*time, run_.roster.at(worker).script.capacity});
   }
   const std::optional<sync::Shares> shares = sync::divide(job_.planner_input.batch, others);
   const double whole =
-      run_.step_times.bound(trainer).value_or(sync::StepTime{}).of(job_.script.units);
+      run_.step_times.bound(reference).value_or(sync::StepTime{}).of(job_.script.global_batch);
   return shares && (job_.planner_input.user.wants_all_workers() ||
                     shares->seconds <= slowdown * whole + kGraceSeconds);
 }
@@ -185,8 +187,8 @@ bool Audits::order_last(const Plan& next) {
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
   const bool ends_sharing = next.shares.size() == 1 && !schedule_.covers(run_.progress.step());
   if (!schedule_.has_unaudited() || !ends_sharing) return false;
-  schedule_.require(can_step_without(*fastest(plan), 1 / kMinHelp));
-  if (!schedule_.is_required()) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
+  schedule_.require(can_step_without(*fastest(plan), 1 / kMinSpeed));
+  if (!schedule_.is_required()) run_.metrics.set_warning(judge_.give_up(kTooSlow).warning);
   return schedule_.is_required();
 }
 
@@ -210,24 +212,24 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     // The main worker's time is the baseline, so that worker trains until it is measured.
     const bool is_first = !has_shared() && worker == run_.roster.main();
-    const double speed = time ? 1 / time->of(job_.script.units) : is_first ? HUGE_VAL : 1e-9;
+    const double speed = time ? 1 / time->of(job_.script.global_batch) : is_first ? HUGE_VAL : 1e-9;
     const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
     if (!best || merit > best->first) best = {merit, worker};
   }
   return best ? std::optional(best->second) : std::nullopt;
 }
 
-AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
+AuditTeam Audits::team_of(const Plan& plan, WorkerId reference) const {
   const sync::Batching& batch = job_.planner_input.batch;
-  AuditTeam team{.trainer = trainer,
+  AuditTeam team{.reference = reference,
                  .capacity = batch.samples,
                  .batch = batch,
                  .can_add_dry_runs = job_.script.auditing.can_add_dry_runs,
-                 .reads_alone = job_.script.auditing.has_private_samples,
+                 .audits_alone = job_.script.auditing.has_private_samples,
                  .is_first = run_.progress.rule().audit_result == protocol::AuditResult::None};
-  const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
+  const std::optional<sync::StepTime> best = run_.step_times.of(reference);
   for (const auto& [worker, share] : plan.shares) {
-    if (worker == trainer || run_.roster.find(worker) == nullptr) continue;
+    if (worker == reference || run_.roster.find(worker) == nullptr) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     team.auditors.push_back({worker, time && best ? time->of(share) / best->of(share) : 0});
     team.capacity = std::min(team.capacity, run_.roster.at(worker).script.capacity);
@@ -236,8 +238,8 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
   return team;
 }
 
-// Divides the batch around the readings. The step has no shares if nobody is free to train it.
-AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share) const {
+// Divides the batch around the audit passes. The step has no shares if nobody is free to train it.
+AuditStep Audits::step_for(AuditOrders orders, WorkerId reference, bool may_share) const {
   AuditStep step{.orders = std::move(orders)};
   sync::Batching batch = job_.planner_input.batch;
   const auto is_free = [&](WorkerId id) {
@@ -248,14 +250,14 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
   for (const auto& [worker, order] : step.orders) {
     const std::optional<sync::StepTime> known = run_.step_times.bound(worker);
     sync::StepTime time = known.value_or(sync::StepTime{0, 1e-9});
-    double reading = 0;
-    for (const protocol::Audit::Task& task : order.tasks) reading += time.of(task.range.count);
+    double pass_seconds = 0;
+    for (const protocol::Audit::Task& task : order.tasks) pass_seconds += time.of(task.range.count);
     step.seconds =
-        std::max(step.seconds, reading + (is_free(worker) ? time.of(batch.min_part) : 0));
+        std::max(step.seconds, pass_seconds + (is_free(worker) ? time.of(batch.min_part) : 0));
     const protocol::Enroll& script = run_.roster.at(worker).script;
-    const bool may_help = known && (may_share || (!is_free(trainer) && holds_batch(script)));
-    if (!is_free(worker) || (worker != trainer && !may_help)) continue;
-    time.fixed += reading;
+    const bool may_help = known && (may_share || (!is_free(reference) && holds_batch(script)));
+    if (!is_free(worker) || (worker != reference && !may_help)) continue;
+    time.fixed += pass_seconds;
     workers.push_back(worker);
     abilities.push_back({time, script.capacity});
   }
@@ -275,9 +277,9 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
   schedule_.require(true);
 }
 
-// While the trainer of a script's own loop reads, slower workers make the step. If they are too
-// slow for that, an auditor reads in its place. Shared steps are worth a longer wait, because only
-// the trainer's reading compares its script with the others.
+// In a script's own loop, slower workers make the step during the reference pass. If they are too
+// slow for that, an auditor makes this pass instead. Shared steps are worth a longer wait, because
+// only a pass on the reference worker compares its script with the others.
 AuditStep Audits::continue_attempt(std::uint64_t step) {
   const AuditTeam& team = attempt_->team();
   const protocol::AuditResult result = run_.progress.rule().audit_result;
@@ -285,46 +287,47 @@ AuditStep Audits::continue_attempt(std::uint64_t step) {
       result == protocol::AuditResult::Mean || result == protocol::AuditResult::Sum;
   const bool may_share =
       (schedule_.has_unaudited() || (team.has_many() && has_passed)) && !judge_.wants_large_parts();
-  const WorkerId trainer = team.trainer;
+  const WorkerId reference = team.reference;
   ++steps_.count;
   if (!team.can_add_dry_runs && may_be_short(step))
-    return step_for(attempt_->empty_orders(), trainer, may_share);
-  const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
-  const bool is_away = !team.can_add_dry_runs && !next.orders.at(trainer).tasks.empty();
-  const double slowdown = schedule_.has_unaudited() ? 1 / kMinHelp : kFarSlower;
-  if (is_away && (next.shares.empty() || !can_step_without(trainer, slowdown)))
-    attempt_->free_trainer();
-  return step_for(attempt_->next_orders(), trainer, may_share);
+    return step_for(attempt_->empty_orders(), reference, may_share);
+  const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), reference, may_share);
+  const bool is_away = !team.can_add_dry_runs && !next.orders.at(reference).tasks.empty();
+  const double slowdown = schedule_.has_unaudited() ? 1 / kMinSpeed : kFarSlower;
+  if (is_away && (next.shares.empty() || !can_step_without(reference, slowdown)))
+    attempt_->free_reference();
+  return step_for(attempt_->next_orders(), reference, may_share);
 }
 
 std::optional<AuditStep> Audits::whole_step() const {
-  const std::optional<WorkerId> trainer = fastest(job_.plan);
-  if (!trainer) return std::nullopt;
+  const std::optional<WorkerId> reference = fastest(job_.plan);
+  if (!reference) return std::nullopt;
   const double seconds = static_cast<double>(job_.plan.shares.size()) * job_.plan.step_seconds;
-  return AuditStep{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
+  return AuditStep{.shares = {{*reference, job_.script.global_batch}}, .seconds = seconds};
 }
 
 std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
   const Plan& plan = job_.plan;
   if (!shares_steps(plan)) return std::nullopt;
-  const std::optional<WorkerId> trainer = fastest(plan);
-  if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kCannotAudit).doubt);
-  if (!trainer && can_compare() && schedule_.is_required())
-    run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
+  const std::optional<WorkerId> reference = fastest(plan);
+  if (!job_.script.auditing.is_possible)
+    run_.metrics.set_warning(judge_.give_up(kCannotAudit).warning);
+  if (!reference && can_compare() && schedule_.is_required())
+    run_.metrics.set_warning(judge_.give_up(kTooLarge).warning);
   if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
-  if (attempt_ && !keeps_plan(step)) follow(judge_.retry(kOftenLate));
+  if (attempt_ && !keeps_plan(step)) apply(judge_.retry(kOftenLate));
   if (!schedule_.is_required() && !is_scheduled(step)) return whole_step();
-  if (!attempt_) begin(team_of(plan, *trainer), step);
+  if (!attempt_) begin(team_of(plan, *reference), step);
   return continue_attempt(step);
 }
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (end <= begin) return;
   if (!shares_steps(job_.plan)) {
-    // The run does not wait for the late worker. If it returns, its next audit ends the doubt.
+    // The run does not wait for the late worker. If it returns, its next audit clears the warning.
     const bool is_missed = can_compare() && !job_.planner_input.user.merges && is_near_end(end - 1);
-    if (is_missed && stats_.doubt.empty() && is_cut_off(*run_.stats.lockstep, schedule_))
-      run_.metrics.set_doubt(judge_.give_up(kLateAtEnd).doubt);
+    if (is_missed && stats_.warning.empty() && is_cut_off(*run_.stats.lockstep, schedule_))
+      run_.metrics.set_warning(judge_.give_up(kLateAtEnd).warning);
     return;
   }
   schedule_.note_shared(job_.plan.workers());
@@ -338,11 +341,11 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
 void Audits::begin_in_background(const Plan& plan, std::uint64_t step) {
   const WorkerId main = run_.roster.main();
   const bool main_trains = plan.shares.contains(main) && holds_batch(run_.roster.at(main).script);
-  const std::optional<WorkerId> trainer = main_trains ? main : fastest(plan);
-  AuditTeam team = team_of(plan, trainer.value_or(main));
-  team.is_background = team.reads_alone = true;
+  const std::optional<WorkerId> reference = main_trains ? main : fastest(plan);
+  AuditTeam team = team_of(plan, reference.value_or(main));
+  team.is_background = team.audits_alone = true;
   begin(std::move(team), step);
-  if (!trainer) follow(judge_.give_up(kTooLarge));
+  if (!reference) apply(judge_.give_up(kTooLarge));
 }
 
 AuditOrders Audits::background_orders() {
@@ -351,7 +354,7 @@ AuditOrders Audits::background_orders() {
 
 bool Audits::cancel_background() {
   const bool was_background = is_background();
-  if (was_background) follow(judge_.give_up("a worker of the audit was lost"));
+  if (was_background) apply(judge_.give_up("a worker of the audit was lost"));
   return was_background;
 }
 

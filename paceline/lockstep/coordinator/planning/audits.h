@@ -13,10 +13,10 @@ namespace paceline::lockstep {
 // Shared steps are those of one machine only if the parts of a batch add up to the whole, and if
 // all scripts compute alike. Nobody can tell that from a script, so the run measures it (ADR 26).
 //
-// In the steps of an audit, some workers make small readings (audit/attempt.h), and the others take
-// over their parts. Workers that merge never have equal weights, so they cannot be compared. Such a
-// run makes one background audit instead: one worker trains alone, while each auditor compares its
-// own readings outside the training steps.
+// In the steps of an audit, some workers make small audit passes (audit/attempt.h), and the others
+// take over their parts. Workers that merge never have equal weights, so they cannot be compared.
+// Such a run makes one background audit instead: one worker trains alone, while each auditor
+// compares its own passes outside the training steps.
 //
 // Invariants: (1) no step is shared before the first audit has ended; (2) the steps of an attempt
 // follow each other, with a barrier before each.
@@ -26,21 +26,21 @@ class Audits {
 
   // ---- what the run learns
   void take(const protocol::Finding& finding);
-  void take(WorkerId worker, const protocol::Projection& projection);
+  void take(WorkerId worker, const protocol::Projection& sketch);
   void forget(WorkerId worker);  // It has left the run or the plan.
   void restart() { attempt_.reset(); }
-  // Call it after each round and at each barrier. The caller must follow the findings.
+  // Call it after each round and at each barrier. The caller must apply the findings.
   std::vector<protocol::Finding> review();
-  // Whether a worker may differ from the trainer only because it has computed an audit's part.
+  // Whether an audit pass may explain why a worker differs from the reference worker.
   bool explains_drift() const;
-  std::vector<protocol::Finding> take_stray_update() { return follow(judge_.judge_stray_update()); }
+  std::vector<protocol::Finding> take_stray_update() { return apply(judge_.judge_stray_update()); }
 
   // ---- rounds
   bool needs_barrier(std::uint64_t step) const;
   double gap() const;                         // Returns PlannerInput::audit_gap.
   bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
   bool is_due(const Plan& plan, std::uint64_t step) const;
-  Needs::Readings needed_readings(const Plan& plan, std::uint64_t step) const;  // at a barrier
+  Needs::Audit needed_audit(const Plan& plan, std::uint64_t step) const;  // at a barrier
   // Call it before the run changes to the plan `next`. Returns true if the present plan must first
   // audit the steps that it has shared, because `next` lacks the workers for that.
   bool order_last(const Plan& next);
@@ -56,7 +56,7 @@ class Audits {
   void begin_in_background(const Plan& plan, std::uint64_t step);
   AuditOrders background_orders();
   bool is_background() const { return attempt_ && attempt_->team().is_background; }
-  WorkerId trainer() const { return attempt_->team().trainer; }
+  WorkerId reference() const { return attempt_->team().reference; }
   bool cancel_background();  // Returns false if there is no such audit.
 
  private:
@@ -65,12 +65,12 @@ class Audits {
   bool may_be_short(std::uint64_t step) const;
   bool is_scheduled(std::uint64_t step) const;
   bool needs_whole_step(const Plan& plan) const;
-  bool can_step_without(WorkerId trainer, double slowdown) const;
-  AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
-  AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
+  bool can_step_without(WorkerId reference, double slowdown) const;
+  AuditTeam team_of(const Plan& plan, WorkerId reference) const;
+  AuditStep step_for(AuditOrders orders, WorkerId reference, bool may_share) const;
   void begin(AuditTeam team, std::uint64_t step);
   AuditStep continue_attempt(std::uint64_t step);
-  std::vector<protocol::Finding> follow(AuditDecision decision);
+  std::vector<protocol::Finding> apply(AuditDecision decision);
 
   RunState& run_;
   const Job& job_;

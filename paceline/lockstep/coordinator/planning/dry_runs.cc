@@ -61,8 +61,8 @@ std::optional<std::uint64_t> DryRuns::close(WorkerId worker, std::optional<std::
   return positions;
 }
 
-void DryRuns::take(WorkerId worker, const protocol::Projection& projection) {
-  close(worker, projection.audit, projection.task);
+void DryRuns::take(WorkerId worker, const protocol::Projection& sketch) {
+  close(worker, sketch.audit, sketch.task);
 }
 
 void DryRuns::take(WorkerId worker, const protocol::Calibrated& pass) {
@@ -83,7 +83,7 @@ bool DryRuns::is_busy(WorkerId worker, std::uint64_t step) const {
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
   const Order& order = orders_.at(worker);
   return (!order.open.empty() || step < order.aligned_step) &&
-         run_.out.now() < order.sent + 2 * kLongestStall;  // A compiler may be very slow.
+         run_.out.now() < order.sent + 2 * kMaxStall;  // A compiler may be very slow.
 }
 
 bool DryRuns::is_aligned(WorkerId worker, std::uint64_t step) const {
@@ -102,7 +102,7 @@ bool DryRuns::needs_barriers(std::uint64_t step) const {
 bool DryRuns::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
   const auto timeout = [&](WorkerId worker) -> Duration {
-    if (!run_.options.takes_over || run_.findings.must_wait()) return kLongestStall;
+    if (!run_.options.takes_over || run_.findings.must_wait()) return kMaxStall;
     if (job_.planner_input.user.wants_all_workers()) return kWaitIfWanted;
     // A worker that was late in its audit has had its wait.
     if (job_.script.auditing.can_add_dry_runs || run_.stats_of(worker).late.stalls > 0) return {};

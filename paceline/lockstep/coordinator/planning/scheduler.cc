@@ -26,10 +26,11 @@ double steps_left(const protocol::Enroll& script, std::uint64_t step, std::uint6
 }
 
 protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& finding,
-                             std::uint64_t units) {
+                             std::uint64_t global_batch) {
   using enum protocol::Finding::Effect;
-  const std::uint64_t size = std::clamp<std::uint64_t>(finding.number, 1, units);
-  if (finding.effect == Multiple) rule.multiple = std::min(std::lcm(rule.multiple, size), units);
+  const std::uint64_t size = std::clamp<std::uint64_t>(finding.number, 1, global_batch);
+  if (finding.effect == Multiple)
+    rule.multiple = std::min(std::lcm(rule.multiple, size), global_batch);
   if (finding.effect == MinPart) rule.min_part = std::max(rule.min_part, size);
   rule.exchanges_each_batch |= finding.effect == EachBatch;
   return rule;
@@ -56,11 +57,11 @@ void Scheduler::take(WorkerId, const protocol::Finding& finding) {
   audits_.take(finding);
   run_.findings.take(finding);
   if (finding.effect == protocol::Finding::Effect::NoMerges) planner_input_.suits_merges = false;
-  run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
-  if (run_.progress.rule() != before) follow_rule();
+  run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.global_batch));
+  if (run_.progress.rule() != before) apply_rule();
 }
 
-void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
+void Scheduler::apply(const std::vector<protocol::Finding>& findings) {
   for (const protocol::Finding& finding : findings) take(run_.roster.main(), finding);
 }
 
@@ -105,7 +106,7 @@ void Scheduler::review_idle_links() {
   }
 }
 
-void Scheduler::follow_rule() {
+void Scheduler::apply_rule() {
   planner_input_.batch = batching_of(job_.script, run_.progress.rule());
   audits_.restart();
   rounds_.drain();
@@ -120,8 +121,9 @@ void Scheduler::check_gain(const ClosedRound& closed, std::span<const Candidate>
   GainCheck::Alone alone{*estimated};
   for (const Candidate& worker : workers) {
     const std::optional<double> whole = run_.step_times.whole_step(worker.id);
-    // A slow worker makes a whole step only in place of the trainer of an audit.
-    if (whole && worker.time && worker.time->of(job_.script.units) < kFarSlower * *estimated / 2)
+    // A slow worker makes a whole step only in place of the reference worker of an audit.
+    if (whole && worker.time &&
+        worker.time->of(job_.script.global_batch) < kFarSlower * *estimated / 2)
       alone.timed = std::min(*whole, alone.timed.value_or(HUGE_VAL));
   }
   const bool is_typical =
@@ -158,7 +160,7 @@ void Scheduler::renew_trials() {
   review_idle_links();
   for (const auto& [worker, member] : run_.roster.all()) {
     const sync::StepTime time = run_.step_times.bound(worker).value_or(sync::StepTime{});
-    const bool may_help = kMinHelp * time.of(job_.script.units) < plan_.step_seconds;
+    const bool may_help = kMinSpeed * time.of(job_.script.global_batch) < plan_.step_seconds;
     const bool is_cheap = worker == run_.roster.main() ? may_help : dry_runs_.can_calibrate(worker);
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
@@ -203,8 +205,8 @@ void Scheduler::expel(WorkerId member, core::FailureCause cause,
   remove(member, core::failure_of(worker_node(member), cause, message.why));
 }
 
-void Scheduler::remove_dropouts() {
-  for (const WorkerId worker : rounds_.take_dropouts()) {
+void Scheduler::remove_dropped() {
+  for (const WorkerId worker : rounds_.take_dropped()) {
     if (plan_.shares.erase(worker) > 0) rounds_.drain();
     audits_.forget(worker);
     run_.metrics.clear_share(worker);
@@ -224,17 +226,17 @@ void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t u
 void Scheduler::continue_rounds(std::uint64_t until) {
   members_.end_epochs(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
   calibrate_newcomers();
-  if (is_anybody_due()) rounds_.drain();
+  if (has_pending_recovery()) rounds_.drain();
   while (rounds_.has_room() && rounds_.next_step() < until && can_continue()) assign(until);
 }
 
 // Says whether a worker that is behind needs a barrier now.
-bool Scheduler::is_anybody_due() const {
+bool Scheduler::has_pending_recovery() const {
   return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
     const Member& member = run_.roster.at(worker);
     if (member.is_quarantined || !member.is_available()) return false;
     if (worker == run_.roster.main() && replication_.replay.is_out_of_room(worker)) return true;
-    if (member.state == MemberState::Follows) return replication_.replay.is_near(worker);
+    if (member.state == MemberState::Replays) return replication_.replay.is_near(worker);
     return member.is_idle() && member.report->epoch >= run_.progress.loop().epoch;
   });
 }
@@ -274,8 +276,8 @@ void Scheduler::plan_again(std::span<const Candidate> all) {
   Plan plan = adapt(*best, next);
   if (plan.continues(plan_)) return adopt(next, std::move(plan), all);
   const bool is_urgent = !planner_input_.may_share || !rules_of(next).is_typical;
-  const bool can_wait = rules_of(job_.activity()).is_patient &&
-                        to_seconds(run_.out.now() - chosen_at_) < kLastingSeconds;
+  const bool can_wait = rules_of(job_.activity()).is_sticky &&
+                        to_seconds(run_.out.now() - chosen_at_) < kHysteresisSeconds;
   if (is_urgent || !can_wait) rounds_.drain();
 }
 
@@ -314,9 +316,9 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
     if (!candidate || !member.is_available() || member.is_quarantined) continue;
     if (dry_runs_.is_busy(worker, step)) continue;
     candidate->epoch_delay =
-        run_.step_times.delay_between_epochs(worker, run_.roster.main(), job_.script.units);
+        run_.step_times.delay_between_epochs(worker, run_.roster.main(), job_.script.global_batch);
     if (takes_over && candidate->epoch_delay > 0)
-      candidate->takeover_price = replication_.price(worker);
+      candidate->takeover_seconds = replication_.recovery_seconds(worker);
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
     if (best != nullptr) {
       candidate->has_weights = member.has_weights(best->position);
@@ -351,12 +353,12 @@ bool Scheduler::is_bound_to_main(std::span<const Candidate> all) const {
 // A worker of unknown speed is calibrated first, while the others train. But workers that are ready
 // together meet in the first audit at once. It times them too, and they need no state transfer.
 bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidate> all) const {
-  if (audits_.is_background()) return worker.id == audits_.trainer();
+  if (audits_.is_background()) return worker.id == audits_.reference();
   if (is_bound_to_main(all)) return worker.is_main;
   if (!dry_runs_.needs_calibration(worker.id)) return true;
   if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
   if (planner_input_.user.wants_all_workers()) return true;
-  // A worker is hopeless if its small reading has taken longer than a whole step.
+  // A worker is hopeless if its small audit pass has taken longer than a whole step.
   if (worker.bound) {
     const double step = seconds_alone(planner_input_, all).value_or(HUGE_VAL);
     return worker.bound->of(planner_input_.batch.small_part()) < step + kGraceSeconds / 4;
@@ -411,7 +413,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
 // Audits and broadcasts begin only at a barrier.
 Needs Scheduler::needs_between_barriers() const {
   Needs needs;
-  if (audits_.is_background()) needs.readings = Needs::Readings::InBackground;
+  if (audits_.is_background()) needs.audit = Needs::Audit::InBackground;
   if (replication_.replay.needs_means()) needs.catch_up = Needs::CatchUp::Gradients;
   return needs;
 }
@@ -419,7 +421,7 @@ Needs Scheduler::needs_between_barriers() const {
 Needs Scheduler::needs_at_barrier(const Plan& plan, const BestReplica& best,
                                   std::span<const Candidate> all) const {
   Needs needs = needs_between_barriers();
-  needs.readings = audits_.needed_readings(plan, best.position.step);
+  needs.audit = audits_.needed_audit(plan, best.position.step);
   if (can_broadcast(plan, best, all)) needs.catch_up = Needs::CatchUp::Merge;
   return needs;
 }
@@ -441,7 +443,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const std::uint64_t step = best.position.step;
   while (!dry_runs_.holds_barrier(step)) {
     review_audit();
-    order_background_readings(step);
+    order_background_audit(step);
     const std::vector<Candidate> all = candidates(&best);
     std::optional<Plan> plan = next_plan(all, step);
     if (!plan) {
@@ -459,7 +461,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   return std::nullopt;
 }
 
-void Scheduler::order_background_readings(std::uint64_t step) {
+void Scheduler::order_background_audit(std::uint64_t step) {
   for (auto& [worker, order] : audits_.background_orders()) {
     plan_.shares.erase(worker);  // A worker of the plan never counts as busy with dry runs.
     dry_runs_.order(worker, std::move(order));
@@ -495,8 +497,8 @@ void Scheduler::adopt_broadcast(const Proposal& proposal, const BestReplica& bes
   const double bits = static_cast<double>(unmerged) / 2 * plan.step_seconds / one_bit;
   adopt(Activity::Broadcast,
         {.mode = protocol::Mode::Local,
-         .shares = {{*best.worker, job_.script.units}},
-         .encoding = {Compression::Sparse, std::clamp(bits, kMinBits, kClosingBits)},
+         .shares = {{*best.worker, job_.script.global_batch}},
+         .encoding = {Compression::Sparse, std::clamp(bits, kMinBits, kFinalBits)},
          .step_seconds = plan.step_seconds},
         proposal.candidates);
 }
@@ -504,7 +506,7 @@ void Scheduler::adopt_broadcast(const Proposal& proposal, const BestReplica& bes
 void Scheduler::restart_with(std::optional<WorkerId> worker) {
   plan_.shares.clear();
   if (!worker) return;
-  plan_ = {.shares = {{*worker, job_.script.units}}};
+  plan_ = {.shares = {{*worker, job_.script.global_batch}}};
   planner_input_.activity = Activity::Train;
 }
 
@@ -561,7 +563,7 @@ void Scheduler::inform_user(std::span<const Candidate> candidates) {
 
 // Says whether workers are idle only because the batch cannot be divided. If a step depends on its
 // worker or on its loop's position, no other way helps, and the audit has said what to change.
-bool Scheduler::needs_another_way(std::span<const Candidate> candidates) const {
+bool Scheduler::needs_sharing_hint(std::span<const Candidate> candidates) const {
   return candidates.size() > 1 && planner_input_.is_indivisible() &&
          run_.progress.rule().audit_result != protocol::AuditResult::Varies;
 }
@@ -572,10 +574,10 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   });
   const bool has_new_route =
       plan_.suits_collective() && planner_input_.backend(plan_) != explained_.backend;
-  const bool is_stuck = needs_another_way(candidates);
+  const bool is_stuck = needs_sharing_hint(candidates);
   const bool is_news = !plan_.continues(explained_.plan) || has_new_route ||
                        candidates.size() > explained_.among ||
-                       (is_stuck && !explained_.needs_another_way);
+                       (is_stuck && !explained_.needs_sharing_hint);
   const auto has_moved = [&](const auto& share) {
     const auto [less, more] = std::minmax(share.second, explained_.plan.shares.at(share.first));
     return more - less > 1 + more / 10;

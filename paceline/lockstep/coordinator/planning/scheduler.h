@@ -43,13 +43,13 @@ class Scheduler {
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Probe& answer);
-  void take(WorkerId worker, const protocol::Projection& projection) {
-    audits_.take(worker, projection);
-    dry_runs_.take(worker, projection);
+  void take(WorkerId worker, const protocol::Projection& sketch) {
+    audits_.take(worker, sketch);
+    dry_runs_.take(worker, sketch);
   }
   void take(WorkerId worker, const protocol::Calibrated& pass) { dry_runs_.take(worker, pass); }
-  void take_stray_update() { follow(audits_.take_stray_update()); }
-  void review_audit() { follow(audits_.review()); }
+  void take_stray_update() { apply(audits_.take_stray_update()); }
+  void review_audit() { apply(audits_.review()); }
   void learn(const ClosedRound& closed);
   void renew_trials();  // Call it on each tick.
 
@@ -57,7 +57,7 @@ class Scheduler {
   void drop(WorkerId worker);  // The worker loses its rounds.
   void remove(WorkerId member, std::optional<core::Failure> failure);
   void expel(WorkerId member, core::FailureCause cause, const protocol::Expelled& message);
-  void remove_dropouts();  // from the plan
+  void remove_dropped();  // from the plan
 
   // Assigns further rounds, with steps before `until`.
   void continue_rounds(std::uint64_t until);
@@ -71,8 +71,8 @@ class Scheduler {
   void begin_rounds(const protocol::Position& position, std::uint64_t until);
 
  private:
-  void follow(const std::vector<protocol::Finding>& findings);
-  void follow_rule();
+  void apply(const std::vector<protocol::Finding>& findings);
+  void apply_rule();
   void check_gain(const ClosedRound& closed, std::span<const Candidate> workers);
   void note_change(const Plan& before, std::size_t candidates);
   void blame_links(const Plan& plan);
@@ -90,17 +90,17 @@ class Scheduler {
   Needs needs_at_barrier(const Plan& plan, const BestReplica& best,
                          std::span<const Candidate> all) const;
   Plan adapt(Plan plan, Activity activity) const;
-  void order_background_readings(std::uint64_t step);
+  void order_background_audit(std::uint64_t step);
   bool can_broadcast(const Plan& plan, const BestReplica& best,
                      std::span<const Candidate> all) const;
   bool awaits_first_steps(std::span<const Candidate> all) const;
   void plan_again(std::span<const Candidate> all);
   bool can_continue();
-  bool is_anybody_due() const;
+  bool has_pending_recovery() const;
   void assign(std::uint64_t until);
   void inform_user(std::span<const Candidate> candidates);
   void explain_plan(std::span<const Candidate> candidates);
-  bool needs_another_way(std::span<const Candidate> candidates) const;
+  bool needs_sharing_hint(std::span<const Candidate> candidates) const;
 
   RunState& run_;
   Job& job_;
@@ -119,7 +119,7 @@ class Scheduler {
     Plan plan;
     std::size_t among = 0;  // Maximum number of candidates so far.
     std::string backend;
-    bool needs_another_way = false;
+    bool needs_sharing_hint = false;
   } explained_;  // What the user was told.
 };
 

@@ -57,7 +57,7 @@ TEST_F(SchedulerTest, ALoopThatMayPickItsDataByItsCounterStaysOnTheMainWorker) {
   measure(kMain);
   measure(kThird);
   for (int i = 0; i < 5; ++i)
-    run.step_times.observe(kSecond, {.units = 4, .step_nanoseconds = 10'000'000}, 3,
+    run.step_times.observe(kSecond, {.positions = 4, .step_nanoseconds = 10'000'000}, 3,
                            Traffic::Gradients);
   for (const WorkerId worker : run.roster.present()) set_report(worker, at_step(5, 1));
   const auto trainers = [&](protocol::AuditResult audit_result, bool may_count) {
@@ -107,7 +107,7 @@ TEST_F(SchedulerTest, ABackgroundAuditMayUseTheWorkersOfTheLastPlan) {
   }
   EXPECT_EQ(own.propose({best, kMain}).value().plan.value().workers(), std::vector{kMain});
   EXPECT_TRUE(own.audits().is_background());
-  EXPECT_EQ(run.stats.lockstep->audits.doubt, "");
+  EXPECT_EQ(run.stats.lockstep->audits.warning, "");
 }
 
 }  // namespace paceline::lockstep::scheduler_test

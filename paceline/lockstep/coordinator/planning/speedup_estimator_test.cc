@@ -14,7 +14,7 @@ constexpr WorkerId kSecond{1};
 // Two equal workers need 1.2 s for a batch of 12 samples. The run waits 2 s before its first step.
 struct Estimate : ::testing::Test {
   Estimate() {
-    run.progress.set_units(12);
+    run.progress.set_global_batch(12);
     estimator.take({}, {});
     wait(seconds(2));
     estimator.begin();

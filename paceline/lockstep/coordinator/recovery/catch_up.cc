@@ -10,12 +10,12 @@
 namespace paceline::lockstep {
 namespace {
 
-constexpr std::size_t kReplayWindow = 3;  // Maximum number of rounds on their way to a follower.
+constexpr std::size_t kReplayWindow = 3;  // Maximum number of replayed rounds in flight.
 constexpr double kFixedCopySeconds = 0.01;
 constexpr double kShortPause = 0.03;    // Seconds that are not worth a second barrier.
 constexpr double kSlowestReplay = 0.8;  // relative to a step of the run
-// A follower is near if it lags by one step. The allowed lag grows by one for each this many
-// replayed steps. Otherwise a follower that gains slowly would never rejoin.
+// A recovering worker is near if it lags by one step. The allowed lag grows by one for each this
+// many replayed steps. Otherwise a worker that gains slowly would never rejoin.
 constexpr std::size_t kReplaysForAStep = 4;
 
 double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
@@ -24,20 +24,20 @@ double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
 
 }  // namespace
 
-// After merges, the MergeLog has moved a straggler's base already, so one closing message is
+// After merges, the MergeLog has moved a straggler's base already, so one final message is
 // enough. But a transfer that has begun may carry a whole replica, and a deadline must allow for
 // that.
 double Replication::copy_seconds(WorkerId worker) const {
   if (!merges(run.progress.mode()) || !run.roster.find(worker) || transfers.is_sending(worker))
     return replay.copy_seconds(worker);
   return transfer_seconds(snapshots, run.links.of(worker),
-                          job.planner_input.bytes({Compression::Sparse, kClosingBits}));
+                          job.planner_input.bytes({Compression::Sparse, kFinalBits}));
 }
 
 // A late main script must replay every step, and local steps cannot be replayed. So if the run
 // merges, the price for the main worker is infinite, and the run waits for it.
-double Replication::price(WorkerId worker) const {
-  if (!job.planner_input.user.merges) return replay.price(worker);
+double Replication::recovery_seconds(WorkerId worker) const {
+  if (!job.planner_input.user.merges) return replay.recovery_seconds(worker);
   return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
@@ -68,7 +68,7 @@ bool Replayer::prefers_replay(WorkerId worker, std::uint64_t steps) const {
 // The price is infinite for a main worker whose part has just become far smaller. Most of its step
 // time may be fixed, so that it only seems late. It would have to replay each missed step just as
 // slowly, and would never catch up.
-double Replayer::price(WorkerId worker) const {
+double Replayer::recovery_seconds(WorkerId worker) const {
   const auto share = job_.plan.shares.find(worker);
   if (worker == run_.roster.main() && share != job_.plan.shares.end() &&
       !run_.step_times.has_tried(worker, 2 * share->second))
@@ -82,19 +82,19 @@ std::uint64_t Replayer::missed_steps(WorkerId worker) const {
          std::min(run_.progress.step(), run_.roster.at(worker).report->position.step);
 }
 
-std::size_t Replayer::lag(const Follower& follower) const {
-  return journal_.lag(follower.replica.value_or(ReplicaId{})).value_or(0) + follower.rounds.size();
+std::size_t Replayer::lag(const Recovery& recovery) const {
+  return journal_.lag(recovery.replica.value_or(ReplicaId{})).value_or(0) + recovery.rounds.size();
 }
 
-double Replayer::seconds_left(WorkerId follower) const {
-  return static_cast<double>(lag(followers_.at(follower))) * replay_seconds(follower);
+double Replayer::seconds_left(WorkerId worker) const {
+  return static_cast<double>(lag(recoveries_.at(worker))) * replay_seconds(worker);
 }
 
-bool Replayer::is_near(WorkerId follower) const {
-  const Follower& its = followers_.at(follower);
+bool Replayer::is_near(WorkerId worker) const {
+  const Recovery& its = recoveries_.at(worker);
   const bool is_loading = its.replayed == 0 && !its.rounds.empty();
   if (!its.replica || is_loading) return false;
-  return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_catch_up(follower);
+  return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_catch_up(worker);
 }
 
 bool Replayer::is_out_of_room(WorkerId worker) const {
@@ -104,7 +104,7 @@ bool Replayer::is_out_of_room(WorkerId worker) const {
 bool Replayer::needs_means() const {
   return is_possible() && std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
            const std::uint64_t steps = missed_steps(worker) + 1;
-           return followers_.contains(worker) ||
+           return recoveries_.contains(worker) ||
                   (steps <= journal_.capacity() && prefers_replay(worker, steps));
          });
 }
@@ -120,26 +120,26 @@ void Replayer::expect_stragglers(std::span<const Candidate> candidates, Plan& cu
   }
 }
 
-// ---- followers ----
+// ---- recovering workers ----
 
 std::optional<ReplicaId> Replayer::replay_start(WorkerId worker) const {
   const Member& member = run_.roster.at(worker);
   const ReplicaId own = id_of(member.report->position);
-  const auto steps = member.has_sound_replica() ? journal_.lag(own) : std::nullopt;
+  const auto steps = member.has_healthy_replica() ? journal_.lag(own) : std::nullopt;
   return steps && prefers_replay(worker, *steps) ? std::optional(own) : std::nullopt;
 }
 
-bool Replayer::can_follow(WorkerId worker) const {
+bool Replayer::can_recover(WorkerId worker) const {
   if (!is_possible() || run_.roster.at(worker).state == MemberState::NeedsCopy) return false;
   return replay_start(worker) ||
-         (can_catch_up(worker) && copy_seconds(worker) >= kShortPause + price(worker));
+         (can_catch_up(worker) && copy_seconds(worker) >= kShortPause + recovery_seconds(worker));
 }
 
 std::string Replayer::obstacle(WorkerId worker) const {
   const Member& member = run_.roster.at(worker);
   if (!is_possible()) return "the workers merge";
   if (member.state == MemberState::NeedsCopy) return "it has failed to catch up meanwhile";
-  if (member.health != Health::Sound) return "its weights are wrong";
+  if (member.health != Health::Healthy) return "its weights are wrong";
   if (!member.has_replica()) return "its script has passed an epoch without training it";
   const std::optional<std::size_t> steps = journal_.lag(id_of(member.report->position));
   if (!steps) {
@@ -151,27 +151,27 @@ std::string Replayer::obstacle(WorkerId worker) const {
              " s, and the transfer ", fixed(copy_seconds(worker), 3), " s");
 }
 
-void Replayer::follow(WorkerId worker) {
-  PACELINE_CHECK(can_follow(worker), "a worker that has failed to follow gets a copy");
-  const Follower& follower = followers_[worker] = {replay_start(worker)};
+void Replayer::recover(WorkerId worker) {
+  PACELINE_CHECK(can_recover(worker), "a worker that has failed to recover gets a copy");
+  const Recovery& recovery = recoveries_[worker] = {replay_start(worker)};
   run_.metrics.set_state(worker, Metrics::State::CatchingUp);
   run_.out.log(core::Level::Info,
                cat("worker ", worker, " catches up from ",
-                   follower.replica ? "the means that it has missed" : "a copy"));
+                   recovery.replica ? "the means that it has missed" : "a copy"));
 }
 
 CatchUpStep Replayer::next(WorkerId id) {
-  if (!followers_.contains(id)) return CatchUpStep::Wait;
+  if (!recoveries_.contains(id)) return CatchUpStep::Wait;
   const Member& member = run_.roster.at(id);
-  if (member.state != MemberState::Follows || !member.is_available()) return CatchUpStep::Fail;
-  Follower& follower = followers_.at(id);
-  return follower.replica ? next_for_replay(id, follower) : next_for_copy(id, follower);
+  if (member.state != MemberState::Replays || !member.is_available()) return CatchUpStep::Fail;
+  Recovery& recovery = recoveries_.at(id);
+  return recovery.replica ? next_for_replay(id, recovery) : next_for_copy(id, recovery);
 }
 
-CatchUpStep Replayer::next_for_copy(WorkerId worker, Follower& follower) {
+CatchUpStep Replayer::next_for_copy(WorkerId worker, Recovery& recovery) {
   using enum CatchUpStep;
   if (snapshots_.is_fetching()) return Wait;
-  if (!std::exchange(follower.has_fetched, true)) {
+  if (!std::exchange(recovery.has_fetched, true)) {
     if (!job_.plan.shares.empty()) snapshots_.fetch(transfers_.nearest());
     return snapshots_.is_fetching() ? Wait : Fail;
   }
@@ -182,28 +182,28 @@ CatchUpStep Replayer::next_for_copy(WorkerId worker, Follower& follower) {
   return copy->position.step == run_.progress.step() && !job_.plan.shares.empty() ? Wait : Fail;
 }
 
-CatchUpStep Replayer::next_for_replay(WorkerId worker, Follower& follower) {
+CatchUpStep Replayer::next_for_replay(WorkerId worker, Recovery& recovery) {
   using enum CatchUpStep;
   const protocol::Report& report = *run_.roster.at(worker).report;
-  std::erase_if(follower.rounds, [&](std::uint64_t round) { return round <= report.released; });
-  if (follower.replayed == 0 && !follower.rounds.empty()) return Wait;  // It loads its copy.
-  const bool has_strayed = follower.rounds.empty() ? id_of(report.position) != follower.replica
+  std::erase_if(recovery.rounds, [&](std::uint64_t round) { return round <= report.released; });
+  if (recovery.replayed == 0 && !recovery.rounds.empty()) return Wait;  // It loads its copy.
+  const bool has_strayed = recovery.rounds.empty() ? id_of(report.position) != recovery.replica
                                                    : !journal_.lag(id_of(report.position));
-  const std::optional<std::size_t> steps = journal_.lag(*follower.replica);
+  const std::optional<std::size_t> steps = journal_.lag(*recovery.replica);
   if (has_strayed || !steps) return Fail;
-  return *steps > 0 && follower.rounds.size() < kReplayWindow ? Replay : Wait;
+  return *steps > 0 && recovery.rounds.size() < kReplayWindow ? Replay : Wait;
 }
 
-void Replayer::await_copy(WorkerId follower, std::uint64_t round) {
-  followers_.at(follower) = {id_of(snapshots_.replica()->position), {round}};
+void Replayer::await_copy(WorkerId worker, std::uint64_t round) {
+  recoveries_.at(worker) = {id_of(snapshots_.replica()->position), {round}};
 }
 
-void Replayer::send_step(WorkerId follower, std::uint64_t round) {
-  Follower& its = followers_.at(follower);
+void Replayer::send_step(WorkerId worker, std::uint64_t round) {
+  Recovery& its = recoveries_.at(worker);
   its.rounds.push_back(round);
-  its.replica = journal_.replay(*its.replica, follower, round, run_.out);
+  its.replica = journal_.replay(*its.replica, worker, round, run_.out);
   ++its.replayed;
-  run_.metrics.count_replayed_step(follower);
+  run_.metrics.count_replayed_step(worker);
 }
 
 }  // namespace paceline::lockstep

@@ -16,10 +16,10 @@ TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
   for (std::uint64_t step = 5; step < 10; ++step)
     replication.journal.append({{.round = step, .step = step}});
   job.planner_input.user.merges = true;
-  EXPECT_FALSE(replication.replay.can_follow(kMain));
+  EXPECT_FALSE(replication.replay.can_recover(kMain));
   job.planner_input.user.merges = false;
-  ASSERT_TRUE(replication.replay.can_follow(kMain));
-  Membership(run, replication).follow(kMain);
+  ASSERT_TRUE(replication.replay.can_recover(kMain));
+  Membership(run, replication).recover(kMain);
   EXPECT_EQ(sent_to<protocol::Assign>(kMain).size(), 3U)
       << "the others follow when it has made these";
 }

@@ -7,7 +7,7 @@
 namespace paceline::lockstep {
 namespace {
 
-constexpr double kFarMore = 10;
+constexpr double kOutlierFactor = 10;
 constexpr double kFarMove = 0.1;  // relative to the weights
 constexpr double kBfloat16Rounding = 1.0 / 256;
 constexpr double kIntervalOverRepair = 50;      // Repairs take 2% of the time.
@@ -46,7 +46,7 @@ std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, doub
   const auto top =
       *std::ranges::max_element(values, {}, [](const auto& entry) { return entry.second; });
   for (const auto& [worker, usual] : values) {
-    if (worker != top.first && top.second <= std::max(min_value, kFarMore * usual))
+    if (worker != top.first && top.second <= std::max(min_value, kOutlierFactor * usual))
       return std::nullopt;
   }
   return top.first;
@@ -69,7 +69,7 @@ bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers)
 // after a few steps.
 bool Drift::needs_copy(double price, double elapsed) const {
   if (has_16_bits && distance < kBfloat16Rounding) return false;
-  return is_gross() || elapsed >= kIntervalOverRepair * price;
+  return is_severe() || elapsed >= kIntervalOverRepair * price;
 }
 
 DriftCheck::Comparison DriftCheck::compare(const std::map<WorkerId, Evidence>& workers) {

@@ -16,7 +16,7 @@ struct Drift {
 
   bool is_notable() const { return distance >= 1e-5; }
   bool is_rounding() const { return distance < (has_16_bits ? 2e-2 : 1e-4); }
-  bool is_gross() const { return distance >= (has_16_bits ? 5e-2 : 1e-2); }
+  bool is_severe() const { return distance >= (has_16_bits ? 5e-2 : 1e-2); }
   // Takes the seconds that a repair would cost, and the seconds since the last repair.
   bool needs_copy(double price, double elapsed) const;
 };

@@ -43,7 +43,7 @@ CatchUpStep Joiners::join(WorkerId worker, WorkerId source) {
   run_.metrics.set_state(worker, Metrics::State::CatchingUp);
   if (log_.leads(log_.base_of(worker), log_.base_of(source))) {
     backlogs_[worker] = log_.missed_bytes(worker);
-    return advance(worker, stages_[worker] = Stage::Follows);
+    return advance(worker, stages_[worker] = Stage::Replays);
   }
   const protocol::Position& best = run_.roster.at(source).report->position;
   if (!is_busy()) {
@@ -80,11 +80,11 @@ CatchUpStep Joiners::advance(WorkerId worker, Stage& stage) {
     const std::optional<Replica>& copy = snapshots_.replica();
     if (copy && copy->base == weights_ &&
         copy->position.epoch == run_.roster.at(worker).report->epoch) {
-      stage = Stage::Follows;
+      stage = Stage::Replays;
       return CatchUpStep::Copy;
     }
     if (!snapshots_.is_fetching()) stage = Stage::Done;
-  } else if (stage == Stage::Follows) {
+  } else if (stage == Stage::Replays) {
     const bool is_long = is_far_behind(worker);
     if (!log_.feed(worker, run_.out, 2 * run_.links.window_bytes(worker)) || is_long)
       return CatchUpStep::RollCall;

@@ -30,7 +30,7 @@ class Joiners {
   void leave_room(Plan& plan) const;  // Shortens the merges, so that the joiners can catch up.
 
  private:
-  enum class Stage : std::uint8_t { Queued, AwaitsCopy, Follows, Done };
+  enum class Stage : std::uint8_t { Queued, AwaitsCopy, Replays, Done };
 
   bool is_busy() const;
   bool is_far_behind(WorkerId worker) const;

@@ -35,16 +35,16 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
 }
 
 // An auditor's script has seen only a part, and may have changed its weights by that part. The
-// trainer has made the step of the script alone, so its copy undoes all harm.
+// reference worker has made the step of the script alone, so its copy undoes all harm.
 bool Repairs::undo_stray_update(const ClosedRound& closed) {
   const DriftCheck::Comparison& comparison = closed.comparison;
   const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
   if (!comparison.has_unequal_norms && std::ranges::none_of(comparison.drift, is_stray))
     return false;
-  if (!closed.trainer || comparison.corrupt || !closed.parts.contains(*closed.trainer))
+  if (!closed.reference || comparison.corrupt || !closed.parts.contains(*closed.reference))
     return false;
   for (const auto& [worker, positions] : closed.parts) {
-    if (worker != closed.trainer && run_.roster.find(worker))
+    if (worker != closed.reference && run_.roster.find(worker))
       members_.invalidate_replica(worker, Health::Drifted);
   }
   return true;
@@ -84,7 +84,8 @@ std::optional<protocol::Finding> Repairs::keep_steps_whole() {
     if (worker != first && run_.roster.find(worker))
       members_.invalidate_replica(worker, Health::Drifted);
   }
-  return {{Multiple, "own_gradients", "each step stays whole from now on", job_.script.units}};
+  return {
+      {Multiple, "own_gradients", "each step stays whole from now on", job_.script.global_batch}};
 }
 
 bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
@@ -97,14 +98,14 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   for (const auto& [worker, drift] : drifts) {
     std::string text = cat("the weights of ", name_of(run_.stats, worker),
                            " differ from the others by ", fixed(100 * drift.distance, 4), "%");
-    if (!drift.is_gross())
+    if (!drift.is_severe())
       run_.metrics.add_difference({drift.is_rounding() ? "rounding" : "drift", text});
     if (!run_.roster.find(worker) || !drift.needs_copy(price, to_seconds(elapsed))) continue;
     members_.invalidate_replica(worker, Health::Drifted);
     needs_copy = true;
     repaired_at_ = run_.out.now();
     text += ", so it gets a copy of theirs";
-    if (!drift.is_gross()) {
+    if (!drift.is_severe()) {
       run_.out.log(core::Level::Info, text);
       continue;
     }

@@ -13,7 +13,7 @@ class Repairs {
  public:
   // What the caller must see to. It also drops a corrupt worker from the open rounds.
   struct Needs {
-    bool audit_ruling = false;  // The auditors have made another update than the trainer.
+    bool audit_ruling = false;  // The auditors have made another update than the reference worker.
     std::optional<protocol::Finding> rule = {};
     bool barrier = false;
   };

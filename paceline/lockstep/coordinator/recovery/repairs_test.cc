@@ -22,11 +22,11 @@ TEST_F(RepairsTest, TheRunFailsOnlyWhenItsLastReplicaHasDiverged) {
 }
 
 TEST_F(RepairsTest, UnequalGradientsKeepTheStepsWholeUnlessAnAuditExplainsThem) {
-  ClosedRound closed{.parts = job.plan.shares, .trainer = kMain};
+  ClosedRound closed{.parts = job.plan.shares, .reference = kMain};
   closed.comparison.has_unequal_norms = closed.comparison.has_own_gradients = true;
   EXPECT_TRUE(repairs.take(closed, true).audit_ruling);
   EXPECT_TRUE(run.stats.lockstep->differences.empty());
-  EXPECT_EQ(run.roster.at(kMain).health, Health::Sound);
+  EXPECT_EQ(run.roster.at(kMain).health, Health::Healthy);
   EXPECT_EQ(run.roster.at(kSecond).health, Health::Drifted);
   EXPECT_EQ(repairs.take(closed, false).rule.value().number, 12U);
   EXPECT_EQ(run.stats.lockstep->differences.at(0).kind, "own_gradients");

@@ -12,7 +12,7 @@ constexpr Duration kCostOfAByte = std::chrono::nanoseconds(4);  // of the model,
 // Estimate until a write has been measured: the model and Adam's two moments go to a cloud disk of
 // 125 MB/s. The limit bounds what a wrong estimate puts at risk.
 constexpr Duration kFirstWriteOfAByte = std::chrono::nanoseconds(24);
-constexpr Duration kLongestFirstWrite = std::chrono::seconds(15);
+constexpr Duration kMaxFirstWrite = std::chrono::seconds(15);
 
 }  // namespace
 
@@ -21,7 +21,7 @@ Snapshots::Snapshots(const RunState& run, const protocol::Enroll& script,
     : run_(run), script_(script), replica_(std::move(first)) {
   const auto bytes = static_cast<std::int64_t>(model_bytes_);
   took_ = kCostOfAByte * bytes;
-  written_.took = std::min(kFirstWriteOfAByte * bytes, kLongestFirstWrite);
+  written_.took = std::min(kFirstWriteOfAByte * bytes, kMaxFirstWrite);
 }
 
 bool Snapshots::covers(const protocol::Position& position) const {
@@ -30,7 +30,7 @@ bool Snapshots::covers(const protocol::Position& position) const {
 
 void Snapshots::fetch(WorkerId worker, Kind kind) {
   if (fetch_ && fetch_->worker == worker &&
-      (fetch_->kind == kind || (fetch_->kind == Kind::Whole && kind != Kind::Spare)))
+      (fetch_->kind == kind || (fetch_->kind == Kind::Whole && kind != Kind::Backup)))
     return;
   if (fetch_) forget(fetch_->worker);
   fetch_ = {worker, ++fetches_, kind};
@@ -78,7 +78,7 @@ Snapshots::Taken Snapshots::take(WorkerId worker, const protocol::Chunk& chunk,
   if (!fetch.finite) return {.finite = fetch.finite};
   if (!replica_ || count_of(replica.position.trained) >= count_of(replica_->position.trained)) {
     replica_ = std::move(replica);
-    source_ = fetch.kind == Kind::Spare ? std::nullopt : std::optional(worker);
+    source_ = fetch.kind == Kind::Backup ? std::nullopt : std::optional(worker);
   }
   if (!run_.roster.has_main_ended()) write_if_wanted();  // Otherwise the last write follows.
   return {};
@@ -90,7 +90,7 @@ void Snapshots::forget(WorkerId worker) {
   fetch_.reset();
 }
 
-bool Snapshots::distrust(WorkerId worker) {
+bool Snapshots::invalidate(WorkerId worker) {
   forget(worker);
   brief_.reset();
   if (source_ != worker || !replica_ || is_final_) return false;

@@ -31,7 +31,7 @@ class Snapshots {
   // The copy has seen at least as much training.
   bool covers(const protocol::Position& position) const;
 
-  // Asks the worker for its replica or its spare, unless it is asked already.
+  // Asks the worker for its replica or its backup, unless it is asked already.
   void fetch(WorkerId worker, Kind kind = Kind::Whole);
   bool is_fetching() const { return fetch_.has_value(); }
   bool is_receiving() const { return fetch_ && fetch_->incoming; }
@@ -40,7 +40,7 @@ class Snapshots {
   Taken take(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void forget(WorkerId worker);  // It will not answer.
   // Its replica is wrong, and so is a copy of it. Returns true if the copy is dropped.
-  bool distrust(WorkerId worker);
+  bool invalidate(WorkerId worker);
 
   // Whether the time since the last copy is at least `times` the cost of a new one.
   bool is_cheap(int times = 50) const { return age() >= times * took_; }

@@ -9,14 +9,14 @@ namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kMinCopyInterval = std::chrono::seconds(2);
-constexpr int kIntervalOverSpare = 10;
+constexpr int kIntervalOverBackup = 10;
 
 }  // namespace
 
 bool StateTransfers::keeps_optimizer(WorkerId worker, const protocol::Position& replica,
                                      bool must_equal) const {
   const Member& member = run_.roster.at(worker);
-  if (member.has_sound_replica() && member.report->position.optimizer == replica.optimizer)
+  if (member.has_healthy_replica() && member.report->position.optimizer == replica.optimizer)
     return true;
   return !must_equal && member.health < Health::Corrupt && run_.roster.is_remote(worker) &&
          worker != run_.roster.main();
@@ -55,18 +55,18 @@ void StateTransfers::take(WorkerId worker, const protocol::ChunksTaken& taken) {
   if (deliveries_.at(worker).is_done()) deliveries_.erase(worker);
 }
 
-void StateTransfers::take(WorkerId worker, const protocol::Spare& spare) {
-  spares_.erase(worker);
-  if (spare.position) spares_[worker] = count_of(spare.position->trained);
-  if (!spare.position && asked_ == worker) snapshots_.forget(worker);
-  if (!spare.position || !began_) return;
-  due_ = *began_ + kIntervalOverSpare * (run_.out.now() - *began_);
+void StateTransfers::take(WorkerId worker, const protocol::Spare& backup) {
+  backups_.erase(worker);
+  if (backup.position) backups_[worker] = count_of(backup.position->trained);
+  if (!backup.position && asked_ == worker) snapshots_.forget(worker);
+  if (!backup.position || !began_) return;
+  due_ = *began_ + kIntervalOverBackup * (run_.out.now() - *began_);
   began_.reset();
 }
 
 void StateTransfers::forget(WorkerId worker) {
   deliveries_.erase(worker);
-  spares_.erase(worker);
+  backups_.erase(worker);
 }
 
 WorkerId StateTransfers::nearest() const {
@@ -78,7 +78,7 @@ WorkerId StateTransfers::nearest() const {
   return std::ranges::min_element(job_.plan.shares, {}, seconds)->first;
 }
 
-// Returns null if no worker of another host can keep a spare.
+// Returns null if no worker of another host can keep a backup.
 std::optional<WorkerId> StateTransfers::find_keeper() const {
   for (const WorkerId worker : run_.roster.present()) {
     const Member& member = run_.roster.at(worker);
@@ -102,27 +102,27 @@ void StateTransfers::renew() {
   const bool is_remote = run_.roster.is_remote(source);
   const std::optional<WorkerId> keeper = is_remote ? std::nullopt : find_keeper();
   if (keeper && is_sending(*keeper)) return;
-  // Even the first spare must not fill a slow link that the workers may soon need.
+  // Even the first backup must not fill a slow link that the workers may soon need.
   const double bytes = kReplicaOverModel * static_cast<double>(snapshots_.model_bytes());
   const Duration transfer = from_seconds(run_.links.of(keeper.value_or(source)).seconds(bytes));
-  if (run_.out.now() - spread_at_ < kIntervalOverSpare * transfer) return;
+  if (run_.out.now() - spread_at_ < kIntervalOverBackup * transfer) return;
   const bool is_cheap = is_remote
-                            ? snapshots_.is_cheap(kIntervalOverSpare)
+                            ? snapshots_.is_cheap(kIntervalOverBackup)
                             : (keeper || job_.plan.shares.size() == 1) && snapshots_.is_cheap();
   if (is_cheap && snapshots_.age() >= kMinCopyInterval) return snapshots_.fetch(source);
   const std::optional<Replica>& copy = snapshots_.replica();
-  const std::uint64_t kept = keeper && spares_.contains(*keeper) ? spares_.at(*keeper) : 0;
+  const std::uint64_t kept = keeper && backups_.contains(*keeper) ? backups_.at(*keeper) : 0;
   if (keeper && copy && count_of(copy->position.trained) > kept) {
     began_ = run_.out.now();
     deliver(*keeper, *copy, std::nullopt);
   }
 }
 
-// A worker is asked once, so a spare that is worse than its description cannot hold up the run.
-std::optional<WorkerId> StateTransfers::find_spare(std::uint64_t trained) const {
+// A worker is asked once, so a backup that is worse than its description cannot hold up the run.
+std::optional<WorkerId> StateTransfers::find_backup(std::uint64_t trained) const {
   if (asked_ && snapshots_.is_fetching()) return asked_;
   std::optional<WorkerId> best;
-  for (const auto& [worker, seen] : spares_) {
+  for (const auto& [worker, seen] : backups_) {
     if (worker == asked_ || seen <= trained) continue;
     trained = seen;
     best = worker;
@@ -132,15 +132,15 @@ std::optional<WorkerId> StateTransfers::find_spare(std::uint64_t trained) const 
 
 void StateTransfers::recover(std::optional<WorkerId> keeper) {
   if (keeper == asked_) return;
-  if (asked_) spares_.erase(*asked_);
+  if (asked_) backups_.erase(*asked_);
   asked_ = keeper;
-  if (keeper) snapshots_.fetch(*keeper, Snapshots::Kind::Spare);
+  if (keeper) snapshots_.fetch(*keeper, Snapshots::Kind::Backup);
 }
 
-void StateTransfers::distrust(WorkerId worker) {
-  if (!snapshots_.distrust(worker)) return;
+void StateTransfers::invalidate(WorkerId worker) {
+  if (!snapshots_.invalidate(worker)) return;
   for (const WorkerId keeper : run_.roster.present()) {
-    if (spares_.erase(keeper) > 0 || is_sending(keeper))
+    if (backups_.erase(keeper) > 0 || is_sending(keeper))
       run_.out.send(worker_node(keeper), protocol::DropSpare{});
   }
 }

@@ -17,10 +17,10 @@ enum class CatchUpStep : std::uint8_t { Wait, Copy, Replay, RollCall, Arrive, Fa
 //
 // If all workers of the plan share a host, the loss of that host loses what they have trained since
 // the last copy. So the coordinator fetches one now and then. If the coordinator is on that host
-// too, a worker on another host keeps the copy as a spare, which the next coordinator recovers.
+// too, a worker on another host keeps the copy as a backup, which the next coordinator recovers.
 //
-// Invariants: (1) spares keep a link busy for a tenth of the time at most; (2) no barrier waits for
-// a spare to be delivered.
+// Invariants: (1) backups keep a link busy for a tenth of the time at most; (2) no barrier waits
+// for a backup to be delivered.
 class StateTransfers {
  public:
   StateTransfers(const RunState& run, const Job& job, Snapshots& snapshots,
@@ -33,19 +33,19 @@ class StateTransfers {
   bool keeps_optimizer(WorkerId worker, const protocol::Position& replica, bool must_equal) const;
   // Returns the worker of the plan whose replica costs least to fetch. The plan must have one.
   WorkerId nearest() const;
-  // Returns the keeper of the spare that is being fetched, or else of the best one that has seen
+  // Returns the keeper of the backup that is being fetched, or else of the best one that has seen
   // more than `trained` positions.
-  std::optional<WorkerId> find_spare(std::uint64_t trained) const;
+  std::optional<WorkerId> find_backup(std::uint64_t trained) const;
 
   // The worker is to load the replica, which counts as this round. The weights are not sent if
   // they are its base.
   void send(WorkerId worker, Replica replica, bool needs_optimizer, std::uint64_t round);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
-  void take(WorkerId worker, const protocol::Spare& spare);
+  void take(WorkerId worker, const protocol::Spare& backup);
   void forget(WorkerId worker);  // Its link is gone.
   void renew();  // Call it while the plan trains, and the coordinator is not fetching.
-  void recover(std::optional<WorkerId> keeper);  // Takes the result of find_spare().
-  void distrust(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
+  void recover(std::optional<WorkerId> keeper);  // Takes the result of find_backup().
+  void invalidate(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
 
  private:
   void deliver(WorkerId worker, const Replica& replica, std::optional<std::uint64_t> load_round);
@@ -56,12 +56,12 @@ class StateTransfers {
   Snapshots& snapshots_;
   const MergeLog& merge_log_;
   std::map<WorkerId, core::Sender> deliveries_;
-  std::map<WorkerId, std::uint64_t> spares_;  // Positions that each spare has seen.
-  std::uint64_t number_ = 0;                  // of the last delivery
-  Time spread_at_ = run_.out.now();           // Last time at which several hosts trained.
-  std::optional<Time> due_;                   // Earliest time to renew a copy.
-  std::optional<Time> began_;                 // Start of the last spare's delivery.
-  std::optional<WorkerId> asked_;             // The worker whose spare the coordinator is fetching.
+  std::map<WorkerId, std::uint64_t> backups_;  // Positions that each backup has seen.
+  std::uint64_t number_ = 0;                   // of the last delivery
+  Time spread_at_ = run_.out.now();            // Last time at which several hosts trained.
+  std::optional<Time> due_;                    // Earliest time to renew a copy.
+  std::optional<Time> began_;                  // Start of the last backup's delivery.
+  std::optional<WorkerId> asked_;  // The worker whose backup the coordinator is fetching.
 };
 
 }  // namespace paceline::lockstep

@@ -13,15 +13,15 @@ class StateTransfersTest : public PartsTest {
   StateTransfers transfers{run, job, snapshots, log};
 };
 
-TEST_F(StateTransfersTest, AsksForTheBestSpareOnlyOnce) {
+TEST_F(StateTransfersTest, AsksForTheBestBackupOnlyOnce) {
   transfers.take(kSecond, protocol::Spare{at_step(7).position});
   transfers.take(kThird, protocol::Spare{at_step(6).position});
   for (const WorkerId keeper : {kSecond, kThird}) {
-    EXPECT_EQ(transfers.find_spare(60), keeper);
+    EXPECT_EQ(transfers.find_backup(60), keeper);
     transfers.recover(keeper);
     snapshots.forget(keeper);
   }
-  EXPECT_FALSE(transfers.find_spare(60));
+  EXPECT_FALSE(transfers.find_backup(60));
 }
 
 TEST_F(StateTransfersTest, TheNearestWorkerHasTheFastestLink) {

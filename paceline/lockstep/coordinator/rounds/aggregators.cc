@@ -9,7 +9,7 @@ namespace {
 
 constexpr Duration kFirstPause = std::chrono::seconds(10);
 constexpr std::uint32_t kMaxPauseDoublings = 6;
-constexpr Duration kForgiven = std::chrono::minutes(20);  // after the end of the last pause
+constexpr Duration kPauseExpiry = std::chrono::minutes(20);  // after the end of the last pause
 constexpr Duration kMinExchangeTimeout = std::chrono::seconds(10);
 constexpr double kTimeoutOverEstimate = 5;
 
@@ -19,7 +19,7 @@ void Aggregators::pause(NodeId aggregator, const std::string& why) {
   const auto [entry, is_first] = pauses_.try_emplace(aggregator);
   Pause& pause = entry->second;
   if (!is_first && out_.now() < pause.until) return;
-  const bool is_forgiven = is_first || out_.now() - pause.until > kForgiven;
+  const bool is_forgiven = is_first || out_.now() - pause.until > kPauseExpiry;
   pause.doublings = is_forgiven ? 0 : std::min(pause.doublings + 1, kMaxPauseDoublings);
   const Duration length = kFirstPause * (1 << pause.doublings);
   pause.until = out_.now() + length;
@@ -41,7 +41,7 @@ std::vector<core::Machine> Aggregators::usable(std::vector<core::Machine> machin
 Duration Aggregators::timeout(double seconds) const {
   std::uint32_t failures = 0;
   for (const auto& [aggregator, pause] : pauses_) {
-    if (out_.now() - pause.until < kForgiven) failures = std::max(failures, pause.doublings + 1);
+    if (out_.now() - pause.until < kPauseExpiry) failures = std::max(failures, pause.doublings + 1);
   }
   return kMinExchangeTimeout +
          from_seconds(std::min(kTimeoutOverEstimate * seconds * (1U << failures), 1e6));

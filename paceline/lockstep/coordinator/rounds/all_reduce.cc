@@ -30,15 +30,15 @@ std::vector<core::Machine> AllReduce::machines() const {
 // exchange over Paceline's own links. If the user wants all workers, the run waits for its first
 // group, so that even a short training uses it.
 bool AllReduce::waits_for_group(double own_seconds) const {
-  constexpr double kFirstPrice = 0.5;  // Seconds, between those of Gloo and of NCCL.
+  constexpr double kFirstFormingSeconds = 0.5;  // Seconds, between those of Gloo and of NCCL.
   if (groups_.has_failed()) return false;
-  if (!groups_.price() && job_.planner_input.user.wants_all_workers()) return true;
-  return own_seconds > groups_.price().value_or(kFirstPrice);
+  if (!groups_.forming_seconds() && job_.planner_input.user.wants_all_workers()) return true;
+  return own_seconds > groups_.forming_seconds().value_or(kFirstFormingSeconds);
 }
 
 double AllReduce::regroup_seconds(const Round& round) const {
   const bool uses_group = groups_.id() != 0 && round.assign.route.group == groups_.id();
-  return uses_group ? groups_.price().value_or(0) : 0;
+  return uses_group ? groups_.forming_seconds().value_or(0) : 0;
 }
 
 // Each round may have other aggregators.
@@ -55,7 +55,7 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
   if (group != 0 && (!groups_.is_forming() || waits_for_group(seconds))) {
     round.assign.route.group = group;
     round.timeout = aggregators_.timeout(seconds);
-    if (!groups_.is_proven()) round.timeout += Groups::kLongestForming;
+    if (!groups_.is_proven()) round.timeout += Groups::kMaxForming;
   } else if (const auto slices = workers.size() > 1
                                      ? spread(job_.planner_input, workers, plan.encoding)
                                      : std::nullopt) {
@@ -83,7 +83,7 @@ bool AllReduce::take(WorkerId worker, const protocol::Bucket& bucket, const Payl
       bucket.format != round->layout.format(bucket.index, assign.encoding.compression)) {
     return false;
   }
-  if (bucket.is_closing) round->expect_closing();
+  if (bucket.is_final) round->expect_final_merge();
   Payload mean;
   const Averager::Taken taken = averager_.take(worker, bucket, payload, &mean);
   if (mean && round->forwarder) round->exchange.means[bucket.index] = mean;
@@ -99,7 +99,7 @@ bool AllReduce::take(WorkerId worker, const protocol::Offer& offer, const Payloa
   Round* const round = open_.find(worker, offer.exchange);
   if (round == nullptr) return true;
   if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
-  if (offer.is_closing) round->expect_closing();
+  if (offer.is_final) round->expect_final_merge();
   const Round::Vector vector{.offer = offer,
                              .worked = run_.out.now() - round->shares[worker].began};
   return round->exchange.vectors.try_emplace(worker, vector).second;
@@ -203,12 +203,12 @@ void AllReduce::reroute(Round& round) {
 // ---- from the vectors to the result ----
 
 // The guard compares all vectors of an exchange at once.
-std::vector<core::GradientGuard::Push> AllReduce::unscreened(const Round& round) const {
+std::vector<core::GradientGuard::Push> AllReduce::unchecked(const Round& round) const {
   const Round::Exchange& exchange = round.exchange;
   std::vector<core::GradientGuard::Push> pushes;
   double weight = 0;
   for (const auto& [worker, vector] : exchange.vectors) {
-    if (vector.is_screened || !round.is_working(worker)) continue;
+    if (vector.is_checked || !round.is_working(worker)) continue;
     const protocol::Offer& offer = vector.offer;
     pushes.push_back({worker, offer.weight > 0 ? offer.norm : 0, offer.weight});
     weight += offer.weight;
@@ -218,9 +218,9 @@ std::vector<core::GradientGuard::Push> AllReduce::unscreened(const Round& round)
   return pushes;
 }
 
-void AllReduce::accept(Round& round, std::span<const core::GradientGuard::Push> screened) {
-  for (const core::GradientGuard::Push& push : screened)
-    round.exchange.vectors[push.worker].is_screened = true;
+void AllReduce::accept(Round& round, std::span<const core::GradientGuard::Push> checked) {
+  for (const core::GradientGuard::Push& push : checked)
+    round.exchange.vectors[push.worker].is_checked = true;
 }
 
 bool AllReduce::is_under_way(const Round& round) const {
@@ -244,19 +244,19 @@ std::optional<double> AllReduce::advance(Round& round) {
   double weight = 0;
   bool have_gathered = true;
   for (const auto& [worker, vector] : exchange.vectors) {
-    PACELINE_CHECK(vector.is_screened, "the guard has seen each vector of a mean");
+    PACELINE_CHECK(vector.is_checked, "the guard has seen each vector of a mean");
     weight += vector.offer.weight;
     have_gathered = have_gathered && vector.has_gathered;
   }
   // `is_unseen` means that the means bypass the coordinator, through aggregators or a collective.
-  // An exchange with only a vote and no gradient passes the coordinator even if the round has a
+  // An exchange with only step flags and no gradient passes the coordinator even if the round has a
   // group.
   const bool is_unseen = is_spread(route) || (route.group != 0 && exchange.averaged == 0);
   if (is_unseen && !exchange.offered) exchange.offered = run_.out.now();
   // The coordinator's own means go before the Commit, on the same links.
   if (is_unseen ? !have_gathered : exchange.averaged < round.layout.buckets()) return std::nullopt;
   if (is_unseen && route.group != 0) groups_.committed();
-  if (weight == 0) return weight;  // A mere vote has no vector.
+  if (weight == 0) return weight;  // The exchange has only step flags.
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
   for (const auto& [index, mean] : exchange.means) {

@@ -49,8 +49,8 @@ class AllReduce {
   void abort(const Round& round);
 
   // Returns the vectors that the guard should compare now. accept() takes them back.
-  std::vector<core::GradientGuard::Push> unscreened(const Round& round) const;
-  void accept(Round& round, std::span<const core::GradientGuard::Push> screened);
+  std::vector<core::GradientGuard::Push> unchecked(const Round& round) const;
+  void accept(Round& round, std::span<const core::GradientGuard::Push> checked);
   bool is_under_way(const Round& round) const;  // A working worker has sent its vector.
   // Returns the sum of the weights in the mean, or null until the exchange is over.
   std::optional<double> advance(Round& round);

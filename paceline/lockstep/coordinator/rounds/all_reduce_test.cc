@@ -15,7 +15,7 @@ TEST_F(AllReduceTest, TheCoordinatorTakesOverFromAnAggregatorThatIsUnreachable) 
   round.assign = {.round = 1, .route = {.owners = {server_node(0), server_node(1)}}};
   round.shares[kMain] = {};
   all_reduce.take(kMain, protocol::Offer{{1}, 4});
-  all_reduce.accept(round, all_reduce.unscreened(round));
+  all_reduce.accept(round, all_reduce.unchecked(round));
   all_reduce.take(kMain, protocol::Unreachable{server_node(1)});
   EXPECT_EQ(sent_to<protocol::Reroute>(kMain).at(0).route.owners,
             (std::vector{server_node(0), kCoordinator}));

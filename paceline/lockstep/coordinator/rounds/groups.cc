@@ -13,7 +13,7 @@ namespace {
 constexpr Duration kPauseAfterLoss = std::chrono::seconds(1);
 constexpr Duration kPauseIfForbidden = std::chrono::seconds(30);
 constexpr std::uint32_t kMaxGroupDoublings = 8;
-constexpr std::uint64_t kCommitsToForgive = 100;
+constexpr std::uint64_t kCommitsToReset = 100;
 
 }  // namespace
 
@@ -23,7 +23,7 @@ Backends Groups::backends() const {
   Backends found{.is_asked_for = wanted == core::Transport::Collective,
                  .group = group_.id != 0 ? members_ : std::vector<WorkerId>(),
                  .is_forming = is_forming(),
-                 .forming_seconds = price_.value_or(0)};
+                 .forming_seconds = forming_seconds_.value_or(0)};
   for (const auto& [worker, member] : run_.roster.all())
     found.placements.emplace(worker, member.script.profile.placement);
   return found;
@@ -61,7 +61,8 @@ bool Groups::expects_return(const std::vector<WorkerId>& remaining) {
   if (!is_subset || !std::ranges::all_of(members_, is_in_run)) return false;
   if (group_.id != 0 && backends().of(members_) != group_.backend) return false;
   if (!incomplete_since_) incomplete_since_ = run_.out.now();
-  return price_ ? to_seconds(run_.out.now() - *incomplete_since_) < *price_ : is_forming();
+  return forming_seconds_ ? to_seconds(run_.out.now() - *incomplete_since_) < *forming_seconds_
+                          : is_forming();
 }
 
 bool Groups::is_member(WorkerId worker, std::uint64_t group) const {
@@ -84,9 +85,9 @@ void Groups::take(WorkerId worker, const protocol::GroupFormed& formed) {
   if (!is_member(worker, formed.id)) return;
   forming_.absent.erase(worker);
   if (forming_.unready.erase(worker) == 0 || is_forming()) return;
-  price_ = to_seconds(run_.out.now() - forming_.since);
+  forming_seconds_ = to_seconds(run_.out.now() - forming_.since);
   run_.out.log(core::Level::Info, cat(group_.size, " workers have formed a ", group_.backend,
-                                      " group in ", fixed(*price_, 2), " s"));
+                                      " group in ", fixed(*forming_seconds_, 2), " s"));
 }
 
 void Groups::take(WorkerId worker, const protocol::GroupFailed& failed) {
@@ -98,16 +99,16 @@ void Groups::take(WorkerId worker, const protocol::GroupBusy& busy) {
 }
 
 void Groups::tick() {
-  if (!is_forming() || run_.out.now() - forming_.since <= kLongestForming) return;
+  if (!is_forming() || run_.out.now() - forming_.since <= kMaxForming) return;
   // A script that validates or stalls is not a fault of the backend.
   if (!forming_.absent.empty()) return end(group_.id);
-  fail(cat("the group has not formed within ", seconds_text(kLongestForming)));
+  fail(cat("the group has not formed within ", seconds_text(kMaxForming)));
 }
 
 void Groups::committed() {
   run_.metrics.count_collective();
   has_new_group_failed_ = false;
-  if (++commits_ == kCommitsToForgive) failures_ = 0;
+  if (++commits_ == kCommitsToReset) failures_ = 0;
 }
 
 void Groups::fail(const std::string& why) {

@@ -18,7 +18,7 @@ namespace paceline::lockstep {
 // A group is never repaired. Other members or a failure end it, and the next one has a new id.
 class Groups {
  public:
-  static constexpr Duration kLongestForming = std::chrono::seconds(30);
+  static constexpr Duration kMaxForming = std::chrono::seconds(30);
 
   explicit Groups(const RunState& run) : run_(run) {}
 
@@ -28,7 +28,7 @@ class Groups {
   bool is_proven() const { return commits_ > 0; }
   bool has_failed() const { return failures_ > 0; }  // Recently, and in any group.
   // Returns the seconds that the last complete group took to form.
-  std::optional<double> price() const { return price_; }
+  std::optional<double> forming_seconds() const { return forming_seconds_; }
 
   // Returns the id of the group of these workers, or 0. The group may still be forming. A new group
   // gets the number of the round.
@@ -59,7 +59,7 @@ class Groups {
   protocol::Invitation group_;
   std::vector<WorkerId> members_;  // Of the last group, in ascending order.
   Forming forming_;
-  std::optional<double> price_;
+  std::optional<double> forming_seconds_;
   std::optional<Time> incomplete_since_;  // Start of the rounds that lack some of `members_`.
   std::uint64_t commits_ = 0;             // of this group
   std::uint32_t failures_ = 0;            // Each one doubles the pause.

@@ -12,7 +12,7 @@ namespace paceline::lockstep {
 // Refuses a merge that moves a weight much further than any worker has changed one. It compares
 // single weights, because a few wrong ones can ruin a model and hardly raise a norm.
 //
-// A sound merge is never refused. The run measures two forwarded messages by the sum of their
+// A correct merge is never refused. The run measures two forwarded messages by the sum of their
 // largest values, and an Averager limits a sum to 4 times its largest term.
 class MergeGuard {
  public:

@@ -40,7 +40,7 @@ void OpenRounds::drop(WorkerId worker, std::uint64_t from_round) {
       round.retire(worker, Round::State::Dropped);
   }
   if (run.roster.find(worker)) run.out.send(worker_node(worker), protocol::Abandon{from_round});
-  dropouts.push_back(worker);
+  dropped.push_back(worker);
 }
 
 // The workers stay in the plan, so the barrier waits for their reports.

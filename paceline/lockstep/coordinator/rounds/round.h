@@ -31,7 +31,7 @@ struct Round {
   struct Vector {
     protocol::Offer offer;
     Duration worked{};
-    bool is_screened = false;
+    bool is_checked = false;
     bool has_gathered = false;
   };
   // AllReduce fills it.
@@ -47,8 +47,8 @@ struct Round {
   bool is_working(WorkerId worker) const;
   void retire(WorkerId worker, State state);  // The worker sends nothing more.
   // Deadlines and estimates must know that the messages are larger.
-  void expect_closing() {
-    assign.encoding.bits = std::max(assign.encoding.bits, assign.encoding.closing_bits);
+  void expect_final_merge() {
+    assign.encoding.bits = std::max(assign.encoding.bits, assign.encoding.final_bits);
   }
   void tell_all(core::Outbox& out, const protocol::Message& message,
                 const Payload& payload = {}) const;
@@ -83,7 +83,7 @@ struct OpenRounds {
   const RunState& run;
   std::deque<Round> all = {};
   // Workers that have missed a round, and must leave the plan.
-  std::vector<WorkerId> dropouts = {};
+  std::vector<WorkerId> dropped = {};
 };
 
 }  // namespace paceline::lockstep

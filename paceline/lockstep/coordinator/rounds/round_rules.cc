@@ -22,7 +22,7 @@ void RoundRules::close(Round& round, ClosedRound&) {
 }
 
 void RoundRules::mark_late(WorkerId straggler) {
-  if (open_.all.empty()) return open_.dropouts.push_back(straggler);
+  if (open_.all.empty()) return open_.dropped.push_back(straggler);
   parts_.all_reduce.forget(straggler);
   open_.drop(straggler, 0);
 }
@@ -31,7 +31,7 @@ namespace {
 
 // The workers average their gradients in each step.
 //
-// Invariant: a step that loses a worker is aborted, unless its workers have pinned it.
+// Invariant: a step that loses a worker is aborted, unless a worker forbids that.
 class GradientRules final : public RoundRules {
  public:
   using RoundRules::RoundRules;
@@ -116,7 +116,7 @@ class GradientRules final : public RoundRules {
     for (Round& round : open_.all) {
       if (round.is_working(straggler)) round.retire(straggler, Round::State::Late);
     }
-    open_.dropouts.push_back(straggler);
+    open_.dropped.push_back(straggler);
   }
 
  private:
@@ -124,11 +124,11 @@ class GradientRules final : public RoundRules {
     return !round.audit || round.audit->shares.contains(worker) || worker == run_.roster.main();
   }
 
-  // A step can be repeated only if all workers can undo it. A worker cannot if it has pinned the
-  // step, or has already finished it by skipping its update.
+  // A step can be repeated only if all workers can undo it. A worker cannot if it has forbidden the
+  // abort of the step, or has already finished it by skipping its update.
   static bool can_abort(const Round& round) {
     for (const auto& [worker, vector] : round.exchange.vectors) {
-      if (vector.offer.is_pinned && round.is_working(worker)) return false;
+      if (vector.offer.forbids_abort && round.is_working(worker)) return false;
     }
     return round.count(Round::State::Finished) == 0;
   }

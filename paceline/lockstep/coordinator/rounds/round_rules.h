@@ -20,7 +20,7 @@ struct ClosedRound {
   std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
   bool is_collective = false;
   bool is_audit = false;
-  std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
+  std::optional<WorkerId> reference = {};  // Set if one worker has had the audit's whole step.
   DriftCheck::Comparison comparison = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   double seconds = 0;  // From its assignment, or from the end of the round before, until its end.

@@ -5,7 +5,7 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/finite.h"
-#include "paceline/lockstep/votes.h"
+#include "paceline/lockstep/step_flags.h"
 
 namespace paceline::lockstep {
 
@@ -157,16 +157,16 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   share.exchange_nanoseconds = report.exchange_nanoseconds;
   share.seconds = to_seconds(core::duration_of(report.round_nanoseconds));
   share.is_timed = report.step_nanoseconds > 0;
-  round.has_new_sizes |= run_.step_times.is_new_size(worker, report.units);
+  round.has_new_sizes |= run_.step_times.is_new_size(worker, report.positions);
   share.evidence = {report.norm, report.sample};
   round.trained = report.position.trained;
   const std::uint64_t expected = common_id(round.assign.round, round.committed);
   if (traits_.is_one_step && report.position.weights != expected) drop_skipper(worker, round);
   const std::uint64_t steps = rules_->finished(worker, round, report);
-  // The overhead of an audit's step includes its readings.
+  // The overhead of an audit's step includes its passes.
   run_.step_times.observe(worker, report, steps,
                           round.audit ? Traffic::Nothing : traffic_of(round.assign.mode),
-                          parts_.job.script.units);
+                          parts_.job.script.global_batch);
   const double seconds = share.is_timed ? step_seconds_of(report) : share.seconds;
   run_.metrics.count_round(worker, steps, seconds, share.parts);
 }
@@ -186,7 +186,7 @@ std::vector<ClosedRound> Rounds::advance() {
 }
 
 void Rounds::advance_exchange(Round& round) {
-  screen(round);
+  check_norms(round);
   if (parts_.all_reduce.is_under_way(round) && rules_->must_abort(round)) return abort(round);
   const std::optional<double> weight = parts_.all_reduce.advance(round);
   if (!weight) return;
@@ -206,10 +206,10 @@ bool Rounds::admits_merge(Round& round) {
   return decision == Decision::Commit;
 }
 
-void Rounds::screen(Round& round) {
+void Rounds::check_norms(Round& round) {
   using enum core::GradientGuard::Measure;
   const core::GradientGuard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
-  const auto pushes = parts_.all_reduce.unscreened(round);
+  const auto pushes = parts_.all_reduce.unchecked(round);
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
     // A lone worker refuses a gradient above its limit by itself, so the guard must not learn that
@@ -253,12 +253,12 @@ void Rounds::commit(Round& round, double weight) {
   // A worker has skipped this exchange on purpose. An empty range marks the step as inexact, but
   // puts no samples into the backlog.
   if (round.count(Round::State::Finished) > 0) message.missing.emplace_back();
-  std::vector<Ballot> ballots;
+  std::vector<WeightedFlags> inputs;
   for (const auto& [worker, vector] : exchange.vectors) {
-    if (vector.offer.is_closing) ++message.closing;
-    ballots.push_back({vector.offer.vote, vector.offer.weight});
+    if (vector.offer.is_final) ++message.final_count;
+    inputs.push_back({vector.offer.flags, vector.offer.weight});
   }
-  message.tally = tally(ballots);
+  message.reduced_flags = reduce_flags(inputs);
   run_.metrics.count_commit(round.count(Round::State::Working));
   round.tell_all(run_.out, message);
   rules_->committed(round, exchange, message);
@@ -281,7 +281,7 @@ ClosedRound Rounds::close(Round& round) {
   ClosedRound closed{.mode = round.assign.mode, .encoding = round.assign.encoding};
   closed.is_audit = round.audit.has_value();
   if (round.audit && round.audit->shares.size() == 1)
-    closed.trainer = round.audit->shares.begin()->first;
+    closed.reference = round.audit->shares.begin()->first;
   const Time now = run_.out.now();
   closed.seconds = to_seconds(now - std::max(round.assigned, std::exchange(closed_at_, now)));
   closed.has_new_sizes = round.has_new_sizes;

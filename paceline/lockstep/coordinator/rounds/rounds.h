@@ -52,13 +52,13 @@ class Rounds {
   // Ends the exchanges that are complete, and returns the rounds that all workers have reported.
   std::vector<ClosedRound> advance();
   // Returns the workers that have missed a round since the last call, and must leave the plan.
-  std::vector<WorkerId> take_dropouts() { return std::exchange(open_.dropouts, {}); }
+  std::vector<WorkerId> take_dropped() { return std::exchange(open_.dropped, {}); }
 
  private:
   void send(Round& round);
   void finish(WorkerId worker, Round& round, const protocol::Report& report);
   void advance_exchange(Round& round);
-  void screen(Round& round);
+  void check_norms(Round& round);
   bool admits_merge(Round& round);
   void drop_skipper(WorkerId worker, Round& round);
   void quarantine_suspect(WorkerId worker, const Round& round);

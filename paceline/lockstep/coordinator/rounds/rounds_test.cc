@@ -13,7 +13,7 @@ class RoundsTest : public PartsTest {
     rounds.begin_at(best);
     rounds.assign(10, {});
   }
-  void send_vector(WorkerId worker, bool is_pinned = false) {
+  void send_vector(WorkerId worker, bool forbids_abort = false) {
     const auto reroutes = sent_to<protocol::Reroute>(worker);
     const protocol::Route route = reroutes.empty() ? protocol::Route{0, 3} : reroutes.back().route;
     const BucketFormat format = Layout(job.script.tensors).format(0, Compression::Float32);
@@ -23,18 +23,18 @@ class RoundsTest : public PartsTest {
                                   .attempt = route.attempt,
                                   .workers = route.workers,
                                   .format = format,
-                                  .is_pinned = is_pinned};
+                                  .forbids_abort = forbids_abort};
     ASSERT_TRUE(rounds.all_reduce().take(worker, bucket,
                                          pack(format, std::vector<float>(format.floats), pool)));
     rounds.advance();
   }
   // Returns the commits, after the others have answered a new route.
-  std::vector<protocol::Commit> lose_third(protocol::Mode mode, bool is_pinned) {
+  std::vector<protocol::Commit> lose_third(protocol::Mode mode, bool forbids_abort) {
     assign(mode);
-    for (const WorkerId worker : {kMain, kSecond}) send_vector(worker, is_pinned);
+    for (const WorkerId worker : {kMain, kSecond}) send_vector(worker, forbids_abort);
     rounds.drop(kThird);
     rounds.advance();
-    for (const WorkerId worker : {kMain, kSecond}) send_vector(worker, is_pinned);
+    for (const WorkerId worker : {kMain, kSecond}) send_vector(worker, forbids_abort);
     return sent_to<protocol::Commit>(kMain);
   }
 
@@ -58,7 +58,7 @@ TEST_F(RoundsTest, AnExactStepThatLosesAWorkerIsAborted) {
   EXPECT_TRUE(rounds.is_empty());
 }
 
-TEST_F(RoundsTest, APinnedStepNamesWhatItLacks) {
+TEST_F(RoundsTest, AStepThatCannotAbortNamesWhatItLacks) {
   EXPECT_EQ(lose_third(protocol::Mode::Synchronous, true).at(0).missing, (Ranges{{68, 4}}));
 }
 

@@ -9,20 +9,20 @@
 namespace paceline::lockstep {
 namespace {
 
-// A closing merge is a larger, more precise merge before the script validates or saves. These
+// A final merge is a larger, more precise merge before the script validates or saves. These
 // constants limit its time, as a share of the time since the last one. A planned one recurs, for
 // example after each epoch, so it must be cheap. If a script leaves its loop without notice, the
 // training is usually over, so that merge may take longer.
-constexpr double kPlannedClosingShare = 0.02;
-constexpr double kSuddenClosingShare = 0.5;
-constexpr double kSuddenClosingSeconds = 2;  // at most
+constexpr double kPlannedFinalShare = 0.02;
+constexpr double kSuddenFinalShare = 0.5;
+constexpr double kSuddenFinalSeconds = 2;  // at most
 
 }  // namespace
 
 void SampleAssigner::begin_at(const protocol::Position& position, std::uint64_t epoch) {
   if (std::exchange(epoch_, epoch) != epoch) epoch_start_ = position.step;
   step_ = position.step;
-  backlog_ = gaps(position.trained, step_ * units_);
+  backlog_ = gaps(position.trained, step_ * global_batch_);
 }
 
 // The backlog can usually wait until the epoch ends. But the guard cannot resolve an outlier until
@@ -44,11 +44,11 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until) {
   const double seconds =
       job_.plan.step_seconds * static_cast<double>(step_ - std::min(step_, since));
   if (step_ < until) {
-    assign.encoding.closing_bits =
-        closing_bits(job_.plan, std::min(kSuddenClosingSeconds, kSuddenClosingShare * seconds));
+    assign.encoding.final_bits =
+        final_bits(job_.plan, std::min(kSuddenFinalSeconds, kSuddenFinalShare * seconds));
     return;
   }
-  assign.encoding.bits = closing_bits(job_.plan, kPlannedClosingShare * seconds);
+  assign.encoding.bits = final_bits(job_.plan, kPlannedFinalShare * seconds);
   closed_ = until;
 }
 
@@ -58,7 +58,7 @@ void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   if (round.assign.is_extra) return assign_backlog(round);
   for (std::uint64_t step = round.assign.step; step < step_; ++step) {
     const bool is_audit = round.audit && step == round.assign.step;
-    std::uint64_t begin = step * units_;
+    std::uint64_t begin = step * global_batch_;
     for (const auto& [worker, count] : is_audit ? round.audit->shares : job_.plan.shares) {
       Round::Share& share = round.shares[worker];
       share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
@@ -86,7 +86,7 @@ void SampleAssigner::assign_backlog(Round& round) {
 // Returns the backlog's first positions that lie in one window.
 protocol::Range SampleAssigner::backlog_front() const {
   const protocol::Range first = backlog_.front();
-  return {first.begin, std::min(first.count, units_ - first.begin % units_)};
+  return {first.begin, std::min(first.count, global_batch_ - first.begin % global_batch_)};
 }
 
 // No part crosses the end of a window, and no rest is smaller than the minimum part.

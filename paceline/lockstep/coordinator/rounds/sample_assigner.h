@@ -32,7 +32,7 @@ class SampleAssigner {
 
   const RunState& run_;
   const Job& job_;
-  const std::uint64_t units_ = job_.script.units;
+  const std::uint64_t global_batch_ = job_.script.global_batch;
   const sync::Batching& batch_ = job_.planner_input.batch;
   std::uint64_t epoch_ = 0;
   std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.

@@ -10,14 +10,14 @@ namespace {
 
 constexpr double kFirstProbe = 8U << 10U;  // bytes
 constexpr double kMinProbe = 512U << 10U;  // A link may let a short burst pass at once.
-constexpr double kLargestProbe = 8U << 20U;
+constexpr double kMaxProbe = 8U << 20U;
 constexpr double kLongProbe = 0.2;  // seconds
 constexpr double kQueuedSeconds = 0.025;
 constexpr double kAgreement = 1.5;  // Largest ratio of two rates that confirm each other.
 constexpr Duration kMinProbePause = std::chrono::seconds(5);
 constexpr int kPauseOverProbes = 33;
 constexpr std::uint32_t kMaxProbeDoublings = 3;
-constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
+constexpr Duration kMaxProbeWait = std::chrono::seconds(5);
 
 }  // namespace
 
@@ -28,7 +28,7 @@ void Links::add_measured(WorkerId worker, const core::Machine& host) {
 
 void Links::measure(WorkerId worker, bool is_urgent) {
   known_.erase(worker);
-  waiting_[worker] = out_.now() + (is_urgent ? Duration{} : kLongestWaitForProbe);
+  waiting_[worker] = out_.now() + (is_urgent ? Duration{} : kMaxProbeWait);
   start_probes();
 }
 
@@ -89,7 +89,7 @@ bool Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t mod
   last.seconds = std::min(last.seconds, seconds);
   last.round_trip = last.is_busy ? of(worker).round_trip : std::min(last.round_trip, seconds);
   const auto bytes = static_cast<double>(last.bytes);
-  const double max_probe = std::clamp(static_cast<double>(model_bytes), kMinProbe, kLargestProbe);
+  const double max_probe = std::clamp(static_cast<double>(model_bytes), kMinProbe, kMaxProbe);
   const double transfer = std::max(last.seconds - last.round_trip, 1e-9);
   const double before = last.previous_seconds - last.round_trip;
   const double expected = before * bytes / std::max(1.0, static_cast<double>(last.previous_bytes));

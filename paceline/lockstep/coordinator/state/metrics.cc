@@ -32,7 +32,7 @@ Metrics::Metrics(const core::RunHistory& history, core::Outbox& out)
 }
 
 void Metrics::begin_phase(const protocol::Enroll& script) {
-  stats_.lockstep->units = script.units;
+  stats_.lockstep->global_batch = script.global_batch;
   const bool is_uniform = script.phase.training == 0 || stats_.lockstep->samples == script.samples;
   stats_.lockstep->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = model_bytes_of(script) / sizeof(float);
@@ -40,7 +40,7 @@ void Metrics::begin_phase(const protocol::Enroll& script) {
   stats_.start = start_of(script).dump();
 }
 
-// The next audit covers only its own phase, so the doubts of this one become final.
+// The next audit covers only its own phase, so the warnings of this one become final.
 void Metrics::end_phase() {
   core::LockstepStats& lockstep = *stats_.lockstep;
   lockstep.unchecked = core::assess(stats_).unchecked;
@@ -67,12 +67,12 @@ void Metrics::set_times(const core::RunTimes& times, std::optional<double> speed
   stats_.lockstep->speedup = speedup;
 }
 
-void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& doubt,
+void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& warning,
                           double limit) {
   using enum protocol::AuditResult;
   core::AuditStats& audits = stats_.lockstep->audits;
-  if (!doubt.empty() || audit_result > Undecided) audits.doubt = doubt;
-  if (audit_result > Undecided && doubt.empty()) audits.shared.reset();
+  if (!warning.empty() || audit_result > Undecided) audits.warning = warning;
+  if (audit_result > Undecided && warning.empty()) audits.shared.reset();
   audits.tolerance = std::max(audits.tolerance, limit);
   if (audit_result == Mean || audit_result == Sum) ++audits.passed;
   if (audit_result == Close || audit_result >= Differs) ++audits.failed;

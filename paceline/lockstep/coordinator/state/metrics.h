@@ -48,8 +48,8 @@ class Metrics {
   void set_rule(protocol::PartRule rule) { stats_.lockstep->rule = rule; }
   void set_shared(protocol::Range steps) { stats_.lockstep->audits.shared = steps; }
   void note_sliced() { stats_.lockstep->has_sliced = true; }
-  void set_doubt(std::string doubt) { stats_.lockstep->audits.doubt = std::move(doubt); }
-  void count_audit(protocol::AuditResult audit_result, const std::string& doubt, double limit);
+  void set_warning(std::string warning) { stats_.lockstep->audits.warning = std::move(warning); }
+  void count_audit(protocol::AuditResult audit_result, const std::string& warning, double limit);
   void add_unchecked(core::Difference why) {
     core::add_reason(stats_.lockstep->unchecked, std::move(why));
   }

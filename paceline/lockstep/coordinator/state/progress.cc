@@ -25,21 +25,21 @@ void Progress::begin(Time now) {
 }
 
 // The same batches still have the same limits for parts, but the new loss needs a new audit.
-void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
+void Progress::begin_phase(std::uint64_t step, std::uint64_t global_batch) {
   step_ = step;
   metrics_.set_position(step_, batches_);
   const protocol::PartRule limits{.multiple = rule_.multiple, .min_part = rule_.min_part};
-  set_rule(units == units_ ? limits : protocol::PartRule{});
+  set_rule(global_batch == global_batch_ ? limits : protocol::PartRule{});
   loop_ = {};
   failure_.reset();
 }
 
 std::uint64_t Progress::dropped_by(const protocol::Position& position) const {
-  return failure_ ? 0 : reached_ - std::min(reached_, count_of(position.trained) / units_);
+  return failure_ ? 0 : reached_ - std::min(reached_, count_of(position.trained) / global_batch_);
 }
 
 void Progress::move_to(const protocol::Position& position, Time now) {
-  const std::uint64_t batches = count_of(position.trained) / units_;
+  const std::uint64_t batches = count_of(position.trained) / global_batch_;
   if (batches > batches_) advanced_ = now;
   metrics_.count_lost(dropped_by(position));
   step_ = position.step;
@@ -48,7 +48,7 @@ void Progress::move_to(const protocol::Position& position, Time now) {
 }
 
 void Progress::count_backlog(const protocol::Position& position) {
-  backlog_ = count_of(gaps(position.trained, position.step * units_));
+  backlog_ = count_of(gaps(position.trained, position.step * global_batch_));
   metrics_.set_backlog(backlog_);
 }
 

@@ -45,8 +45,8 @@ class Progress {
   std::uint64_t dropped_by(const protocol::Position& position) const;
 
   void begin(Time now);
-  void begin_phase(std::uint64_t step, std::uint64_t units);
-  void set_units(std::uint64_t units) { units_ = units; }
+  void begin_phase(std::uint64_t step, std::uint64_t global_batch);
+  void set_global_batch(std::uint64_t global_batch) { global_batch_ = global_batch; }
   void move_to(const protocol::Position& position, Time now);  // The run may also go back.
   void count_backlog(const protocol::Position& position);
   void count_repeat() { metrics_.set_repeats(++repeats_); }
@@ -63,7 +63,7 @@ class Progress {
   std::uint64_t round_;  // Number of the newest round. It is unique among all coordinators.
   bool has_begun_ = false;
   std::uint64_t reached_;  // `batches_`, or until the first move those of an earlier coordinator.
-  std::uint64_t units_ = metrics_.stats().lockstep->units;
+  std::uint64_t global_batch_ = metrics_.stats().lockstep->global_batch;
   std::uint64_t step_ = metrics_.stats().version;
   std::uint64_t batches_ = metrics_.stats().samples.applied;
   std::uint64_t first_batch_ = metrics_.stats().samples.before;

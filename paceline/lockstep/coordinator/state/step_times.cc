@@ -28,9 +28,9 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
   const Trial& trial = records_.at(worker).trial;
   if (const auto model = trial.timer.model(); model || trial.passes.size() < 2) return model;
   const Pass best = std::ranges::min(trial.passes, {}, &Pass::pace);
-  // If even a reading was faster, the script has compiled in each of these passes.
-  if (trial.reading && trial.reading->pace() < best.pace() && trial.steps > 0)
-    return sync::StepTime{0, trial.reading->pace()};
+  // If even an audit pass was faster, the script has compiled in each of these passes.
+  if (trial.audit_pass && trial.audit_pass->pace() < best.pace() && trial.steps > 0)
+    return sync::StepTime{0, trial.audit_pass->pace()};
   const Pass shortest = std::ranges::min(trial.passes, {}, &Pass::seconds);
   double slope = best.pace();
   if (2 * shortest.positions <= best.positions) {
@@ -45,10 +45,11 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
 std::optional<sync::StepTime> StepTimes::bound(WorkerId worker) const {
   if (const auto time = of(worker); time || !records_.contains(worker)) return time;
   const Trial& trial = records_.at(worker).trial;
-  if (!trial.passes.empty() && (!trial.reading || trial.passes[0].pace() < trial.reading->pace()))
+  if (!trial.passes.empty() &&
+      (!trial.audit_pass || trial.passes[0].pace() < trial.audit_pass->pace()))
     return sync::StepTime{0, trial.passes[0].pace()};
-  if (!trial.reading) return std::nullopt;
-  return sync::StepTime{trial.reading->seconds / 4, trial.reading->pace()};
+  if (!trial.audit_pass) return std::nullopt;
+  return sync::StepTime{trial.audit_pass->seconds / 4, trial.audit_pass->pace()};
 }
 
 bool StepTimes::has_tried(WorkerId member, std::uint64_t positions) const {
@@ -70,35 +71,35 @@ std::optional<double> StepTimes::whole_step(WorkerId member) const {
 }
 
 void StepTimes::observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
-                        Traffic traffic, std::uint64_t units) {
+                        Traffic traffic, std::uint64_t global_batch) {
   Record& record = records_.at(member);
   Trial& trial = record.trial;
   const double seconds = step_seconds_of(report);
   record.steps += steps;
-  if (report.units == 0) return;
-  if (record.first_units == 0) {
-    record.first_units = report.units;
+  if (report.positions == 0) return;
+  if (record.first_positions == 0) {
+    record.first_positions = report.positions;
     record.first_seconds = seconds;
   }
-  trial.add({static_cast<double>(report.units), std::max(seconds, 1e-6)});
+  trial.add({static_cast<double>(report.positions), std::max(seconds, 1e-6)});
   if (const std::optional<sync::StepTime> time = trial.timer.model()) {
-    const double error = std::min(0.5, std::abs(seconds / time->of(report.units) - 1));
+    const double error = std::min(0.5, std::abs(seconds / time->of(report.positions) - 1));
     trial.noise += (error - trial.noise) / static_cast<double>(kTrialSteps);
   }
   trial.overheads[traffic].add(to_seconds(core::duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min(steps, kFewSteps); ++i) {
-    trial.timer.observe(report.units, std::max(seconds, 1e-6));
-    if (report.units != units) continue;
+    trial.timer.observe(report.positions, std::max(seconds, 1e-6));
+    if (report.positions != global_batch) continue;
     // Whole steps are rare in a run that shares. So even a first one, with its warm-up, counts.
     trial.whole.add(std::max(seconds, 1e-6));
-    trial.timer.calibrate(units, trial.whole.value());
-    if (++trial.whole_steps > 1) trial.largest_part = units;
+    trial.timer.calibrate(global_batch, trial.whole.value());
+    if (++trial.whole_steps > 1) trial.largest_part = global_batch;
   }
-  record.resizes.observe(report.units, std::max<std::uint64_t>(steps, 1), seconds,
+  record.resizes.observe(report.positions, std::max<std::uint64_t>(steps, 1), seconds,
                          to_seconds(core::duration_of(report.round_nanoseconds)));
   trial.steps += steps;
-  if (std::exchange(record.last_units, report.units) == report.units || steps > 1)
-    trial.largest_part = std::max(trial.largest_part, report.units);
+  if (std::exchange(record.last_positions, report.positions) == report.positions || steps > 1)
+    trial.largest_part = std::max(trial.largest_part, report.positions);
 }
 
 void StepTimes::observe(WorkerId member, std::uint64_t positions,
@@ -107,15 +108,15 @@ void StepTimes::observe(WorkerId member, std::uint64_t positions,
   if (seconds > 0) records_.at(member).trial.add({static_cast<double>(positions), seconds});
 }
 
-// An audit's reading runs without torch.compile, and with hooks on its operators. So its time is
+// An audit pass runs without torch.compile, and with hooks on its operators. So its time is
 // only an upper bound for a real pass.
 void StepTimes::observe(WorkerId member, std::uint64_t positions,
-                        const protocol::Projection& projection) {
-  if (projection.nanoseconds == 0) return;  // The batch was too short for the task.
+                        const protocol::Projection& sketch) {
+  if (sketch.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
   const Pass pass{static_cast<double>(positions),
-                  to_seconds(core::duration_of(projection.nanoseconds))};
-  if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
+                  to_seconds(core::duration_of(sketch.nanoseconds))};
+  if (!trial.audit_pass || pass.pace() < trial.audit_pass->pace()) trial.audit_pass = pass;
 }
 
 // A script may validate only after some epochs, so the mean counts, and not the median.
@@ -126,12 +127,13 @@ void StepTimes::observe_epoch_end(WorkerId member, double seconds) {
 
 // The measured time is too long after a stall, or if the worker has been idle and got a dummy
 // batch. So it counts only up to the main script's time at this worker's speed.
-double StepTimes::delay_between_epochs(WorkerId member, WorkerId main, std::uint64_t units) const {
+double StepTimes::delay_between_epochs(WorkerId member, WorkerId main,
+                                       std::uint64_t global_batch) const {
   const std::optional<sync::StepTime> own = of(member);
   const std::optional<sync::StepTime> mains = of(main);
   if (!own || !mains) return 0;
   const double usual = records_.at(main).between_epochs;
-  const double limit = usual * own->of(units) / mains->of(units);
+  const double limit = usual * own->of(global_batch) / mains->of(global_batch);
   return std::max(0.0, std::min(records_.at(member).between_epochs, limit) - usual);
 }
 
@@ -139,16 +141,17 @@ double StepTimes::warm_up_seconds() const {
   double seconds = 0;
   for (const auto& [worker, record] : records_) {
     const std::optional<sync::StepTime> time = of(worker);
-    seconds = std::max(seconds, record.first_seconds - (time ? time->of(record.first_units) : 0));
+    seconds =
+        std::max(seconds, record.first_seconds - (time ? time->of(record.first_positions) : 0));
   }
   // A worker's report must not make the run wait for ever.
-  return std::min(seconds, to_seconds(kLongestStall));
+  return std::min(seconds, to_seconds(kMaxStall));
 }
 
 Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {
   const Record& record = records_.at(member);
   const Trial& trial = record.trial;
-  const std::uint64_t units = record.last_units;
+  const std::uint64_t positions = record.last_positions;
   Candidate candidate{.id = member,
                       .time = of(member),
                       .is_on_trial = trial.steps < kTrialSteps,
@@ -163,20 +166,21 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
   // The worker has had only tiny parts, whose time may be mostly fixed. Assume that half of it is.
   // The worker can then get a larger part, which shows its real speed.
-  const bool knows_only_min_part =
-      candidate.time && trial.steps > 1 && candidate.time->fixed < 1e-9 &&
-      units >= batch.min_part && units <= batch.small_part() && 2 * batch.min_part <= batch.samples;
+  const bool knows_only_min_part = candidate.time && trial.steps > 1 &&
+                                   candidate.time->fixed < 1e-9 && positions >= batch.min_part &&
+                                   positions <= batch.small_part() &&
+                                   2 * batch.min_part <= batch.samples;
   if (candidate.is_on_trial && knows_only_min_part) {
-    const double half = candidate.time->of(units) / 2;
-    candidate.time = {half, half / static_cast<double>(units)};
+    const double half = candidate.time->of(positions) / 2;
+    candidate.time = {half, half / static_cast<double>(positions)};
   } else if (const auto first = of(records_.begin()->first);
              first && candidate.time && trial.steps > 1 && !trial.timer.knows_fixed_time()) {
     // Parts of one size do not show how much of a step's time is fixed. So borrow the fixed time of
     // the first worker, which has also had whole batches. Never guess more, because a large fixed
     // time could leave this worker idle.
-    const double seconds = candidate.time->of(units);
-    const double fixed = first->fixed * std::min(1.0, seconds / first->of(units));
-    candidate.time = {fixed, (seconds - fixed) / static_cast<double>(units)};
+    const double seconds = candidate.time->of(positions);
+    const double fixed = first->fixed * std::min(1.0, seconds / first->of(positions));
+    candidate.time = {fixed, (seconds - fixed) / static_cast<double>(positions)};
   }
   return candidate;
 }
@@ -192,14 +196,14 @@ bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planne
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
   if (of(member) && record.trial.steps > 0) record.trial.steps = kTrialSteps;  // Its trial is over.
-  const bool knows_parts = record.last_units <= planner_input.batch.samples / 4;
-  const std::uint64_t part = knows_parts ? planner_input.batch.min_part : record.last_units;
+  const bool knows_parts = record.last_positions <= planner_input.batch.samples / 4;
+  const std::uint64_t part = knows_parts ? planner_input.batch.min_part : record.last_positions;
   const double step = bound(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
   const double cost = 3 * step + models * link.seconds(planner_input.float32_bytes);
   // The planner must see a time for some steps before it is forgotten.
-  const double shortest = std::max(kLastingSeconds, static_cast<double>(kTrialSteps) * run_step);
-  const double factor = is_cheap ? kPauseOverCheapTrial : kPauseOverCost;
+  const double shortest = std::max(kHysteresisSeconds, static_cast<double>(kTrialSteps) * run_step);
+  const double factor = is_cheap ? kPauseOverCheapTrial : kBackoffFactor;
   const double pause = std::max(shortest, factor * cost) * (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};

@@ -16,7 +16,7 @@ namespace paceline::lockstep {
 class StepTimes {
  public:
   std::optional<sync::StepTime> of(WorkerId worker) const;  // Null before its second pass.
-  // The same, or else a cautious guess from a cold pass or from an audit's readings.
+  // The same, or else a cautious guess from a cold pass or from an audit passes.
   std::optional<sync::StepTime> bound(WorkerId worker) const;
   // Returns the seconds of its newest whole steps, or null if it has made fewer than two.
   std::optional<double> whole_step(WorkerId member) const;
@@ -31,15 +31,15 @@ class StepTimes {
   void enroll(WorkerId worker);  // A new process may have to compile again.
   void forget(WorkerId worker) { records_[worker] = {.steps = records_[worker].steps}; }
   void clear() { records_.clear(); }
-  // Records `steps` steps like the one that the worker reports. A whole step has `units` positions.
+  // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
-               Traffic traffic, std::uint64_t units = 0);
+               Traffic traffic, std::uint64_t global_batch = 0);
   void observe(WorkerId member, std::uint64_t positions, const protocol::Calibrated& pass);
-  void observe(WorkerId member, std::uint64_t positions, const protocol::Projection& projection);
+  void observe(WorkerId member, std::uint64_t positions, const protocol::Projection& sketch);
   // Records the time from the end of a worker's epoch until its script has asked for the next one.
   void observe_epoch_end(WorkerId member, double seconds);
   // Returns the seconds by which the worker usually begins an epoch later than the main worker.
-  double delay_between_epochs(WorkerId member, WorkerId main, std::uint64_t units) const;
+  double delay_between_epochs(WorkerId member, WorkerId main, std::uint64_t global_batch) const;
   double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
@@ -65,19 +65,19 @@ class StepTimes {
     std::map<Traffic, sync::MovingMedian> overheads;  // seconds
     std::uint64_t steps = 0;                          // Steps that the timer has seen.
     std::uint64_t largest_part = 0;
-    std::vector<Pass> passes;     // The newest ones. They serve until the timer has a model.
-    std::optional<Pass> reading;  // The one with the best pace.
-    double noise = 0;             // Usual relative error of the model.
+    std::vector<Pass> passes;        // The newest ones. They serve until the timer has a model.
+    std::optional<Pass> audit_pass;  // The one with the best pace.
+    double noise = 0;                // Usual relative error of the model.
   };
   struct Record {
     Trial trial;
     sync::ResizeTimer resizes;
     std::uint64_t steps = 0;
-    std::uint64_t first_units = 0;  // Positions in the first step.
+    std::uint64_t first_positions = 0;  // Positions in the first step.
     double first_seconds = 0;
-    std::uint64_t last_units = 0;  // Positions in the last step.
-    double epoch_ends = 0;         // Number of observed ends of epochs.
-    double between_epochs = 0;     // Mean seconds between two epochs.
+    std::uint64_t last_positions = 0;  // Positions in the last step.
+    double epoch_ends = 0;             // Number of observed ends of epochs.
+    double between_epochs = 0;         // Mean seconds between two epochs.
     std::optional<Time> out_since;
     std::uint32_t failed_trials = 0;  // Consecutive trials after which it was idle.
   };

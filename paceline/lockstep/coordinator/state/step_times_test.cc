@@ -17,7 +17,7 @@ TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
   EXPECT_THAT(trials, ::testing::ElementsAre(2, 6, 14, 30, 62, 126));
 }
 
-TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
+TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButAuditPassesOnlyBoundItsTime) {
   for (const auto& [positions, milliseconds] : {std::pair(2U, 9000ULL), {8, 90}, {2, 30}}) {
     run.step_times.observe(kSecond, positions,
                            protocol::Calibrated{.nanoseconds = milliseconds * 1'000'000});
@@ -30,8 +30,9 @@ TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
 }
 
 TEST_F(StepTimesTest, EvenAColdWholeStepShowsAFixedTimeButOnlyASecondOneIsTimed) {
-  const auto step = [&](std::uint64_t units, std::uint64_t milliseconds, std::uint64_t count) {
-    run.step_times.observe(kMain, {.units = units, .step_nanoseconds = milliseconds * 1'000'000},
+  const auto step = [&](std::uint64_t positions, std::uint64_t milliseconds, std::uint64_t count) {
+    run.step_times.observe(kMain,
+                           {.positions = positions, .step_nanoseconds = milliseconds * 1'000'000},
                            count, Traffic::Gradients, 12);
   };
   step(12, 1500, 1);

@@ -92,7 +92,7 @@ class LockstepLane final : public Lane {
   }
 
   void sent(Time now, const protocol::ReplicaOffer& offer) {
-    if (!offer.load_round) return;  // The worker only keeps a spare.
+    if (!offer.load_round) return;  // The worker only keeps a backup.
     if (was_late_) return begin_recovery(now, LaneEvent::CatchesUp, *offer.load_round);
     apply(now, LaneEvent::Loads);
   }

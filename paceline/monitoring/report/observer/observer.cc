@@ -363,9 +363,9 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
                             const std::vector<std::string>& hosts) const {
   constexpr const char* kStates[] = {"out",  "waiting", "computing",  "done",
                                      "idle", "late",    "catching_up"};
-  const double units = stats.lockstep ? real(stats.lockstep->units) : 0;
+  const double global_batch = stats.lockstep ? real(stats.lockstep->global_batch) : 0;
   const double batch_positions =
-      stats.lockstep ? units : real(core::BatchSplit::of(stats.start).positions);
+      stats.lockstep ? global_batch : real(core::BatchSplit::of(stats.start).positions);
   const double position_samples = !options_.config.is_script() ? 1
                                   : batch_positions > 0        ? batch_samples / batch_positions
                                                                : 0;
@@ -401,7 +401,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
                                                : host;
     worker["state"] = kStates[static_cast<std::size_t>(its.state)];
     worker["present"] = watch.is_present();
-    worker["share"] = units > 0 ? Json(real(its.share) / units) : Json();
+    worker["share"] = global_batch > 0 ? Json(real(its.share) / global_batch) : Json();
     worker["limit"] = its.limit > 0 ? Json(its.limit) : Json();
     worker["idle"] = its.state == StatsState::Idle;
     worker["steps"] = its.steps;

@@ -25,7 +25,7 @@ class ObserverTest : public testing::Test {
   ObserverTest() {
     config_.model.script = "train.py";
     config_.cluster.workers = 2;
-    stats_.lockstep = {.mode = protocol::Mode::Synchronous, .units = 8, .samples = 8};
+    stats_.lockstep = {.mode = protocol::Mode::Synchronous, .global_batch = 8, .samples = 8};
     stats_.workers.resize(2, {.state = State::Computing, .machine = "box"});
     start_observer();
   }

@@ -1,7 +1,7 @@
 """Computes this worker's audit passes. paceline/lockstep/audit plans and judges them.
 
 An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. An audit pass is the
-forward and backward pass over one part, or over the whole. The worker sends only a small projection of its gradient.
+forward and backward pass over one part, or over the whole. The worker sends only a small sketch of its gradient.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import numpy
 import torch
 
 from paceline import _compat, _patches
-from paceline._base.backend import Backend, Projection, ProjectionEntry
+from paceline._base.backend import Backend, Sketch, SketchEntry
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, call_seeded
 from paceline._data.generators import Generators, mix_seed
@@ -50,7 +50,7 @@ class _AuditPass:
         model = self._model = replica.model
         self._gradients, self._has_all_iterations = gradients, has_all_iterations
         self.stash = stash
-        self.result = Projection()
+        self.result = Sketch()
         self._precision = rounding.TF32 if model.accelerators() else rounding.precision_of_cpu()
         self._buffers = [
             *(stash.buffers if stash else map(torch.clone, model.buffers())),
@@ -105,7 +105,7 @@ class _AuditPass:
             with _compat.without_operator_modes():  # They would make the projection as slow as the iteration.
                 gradient = self._project_gradients() * factor - (0 if self._earlier is None else self._earlier)
                 changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
-                entry = ProjectionEntry(weight, _listed(gradient), _listed(project(changes)) if self._buffers else [])
+                entry = SketchEntry(weight, _listed(gradient), _listed(project(changes)) if self._buffers else [])
                 self.result.entries[self._closed :] = [entry]
 
     def _project_gradients(self) -> torch.Tensor:
@@ -124,7 +124,7 @@ class _AuditPass:
 
 
 class Auditor(Watcher):
-    """Answers a window's task: an audit pass with a `Projection`, and a calibration with its time.
+    """Answers a window's task: an audit pass with a `Sketch`, and a calibration with its time.
 
     An audit pass runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws
     have fixed values, and its batch norms treat each sample by itself. In a script's own loop, it has the weights with
@@ -268,7 +268,7 @@ class Auditor(Watcher):
         if audit_pass:
             result = audit_pass.result
             result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
-            self._backend.send_projection(result)
+            self._backend.send_sketch(result)
         else:
             self._backend.send_calibrated(window.task.number, nanoseconds)
         step.has_diverged = bool(audit_pass and audit_pass.stash and audit_pass.stash.has_caught_write)

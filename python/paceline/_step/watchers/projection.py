@@ -10,7 +10,7 @@ import torch
 
 from paceline._base import transfers
 
-_GROUPS, _COLUMNS = 32, 8  # The second is `protocol::kProjectionColumns`.
+_GROUPS, _COLUMNS = 32, 8  # The second is `protocol::kSketchColumns`.
 _WIDTH = 1021  # A prime, so that the rows of a matrix do not line up.
 _CHUNK = 256 * _WIDTH  # Values that are copied at once.
 

@@ -1,4 +1,4 @@
-#include "paceline/lockstep/votes.h"
+#include "paceline/lockstep/step_flags.h"
 
 #include <algorithm>
 #include <set>
@@ -6,22 +6,22 @@
 
 namespace paceline::lockstep {
 
-protocol::Tally tally(std::span<const Ballot> ballots) {
-  protocol::Vote result;
+protocol::ReducedFlags reduce_flags(std::span<const WeightedFlags> inputs) {
+  protocol::StepFlags result;
   std::set<protocol::Skips> skips;
   // The most certain count of seeds wins. In a tie the larger count wins, because a worker may miss
   // a draw, but never counts one too many.
   std::tuple seeds(protocol::Certainty::None, 0.0);
   std::tuple schedule(0.0, 0.0);  // The highest priority wins, and in a tie the larger value.
-  for (const auto& [vote, weight] : ballots) {
-    if (vote.certainty != protocol::Certainty::None)
-      seeds = std::max(seeds, std::tuple(vote.certainty, vote.seeds));
-    if (vote.schedule_priority > 0)
-      schedule = std::max(schedule, std::tuple(vote.schedule_priority, vote.schedule_value));
+  for (const auto& [flags, weight] : inputs) {
+    if (flags.certainty != protocol::Certainty::None)
+      seeds = std::max(seeds, std::tuple(flags.certainty, flags.seeds));
+    if (flags.schedule_priority > 0)
+      schedule = std::max(schedule, std::tuple(flags.schedule_priority, flags.schedule_value));
     if (weight == 0) continue;
-    skips.insert(vote.skips);
-    result.vetoes_repeat |= vote.vetoes_repeat;
-    result.needs_resend |= vote.needs_resend;
+    skips.insert(flags.skips);
+    result.vetoes_repeat |= flags.vetoes_repeat;
+    result.needs_resend |= flags.needs_resend;
   }
   std::tie(result.certainty, result.seeds) = seeds;
   std::tie(result.schedule_priority, result.schedule_value) = schedule;

@@ -1,4 +1,4 @@
-#include "paceline/lockstep/audit/readings.h"
+#include "paceline/lockstep/audit/comparison.h"
 
 #include <algorithm>
 #include <cmath>
@@ -20,7 +20,7 @@ constexpr double kCurvature = 0.25;
 constexpr double kOverDither = 1.5;
 constexpr double kGroupOverDither = 3;
 // A larger relative error may hide a gross fault, even if rounding can explain it.
-constexpr double kLargestRounding = 0.25;
+constexpr double kMaxRounding = 0.25;
 
 // Sums of squares.
 struct Squares {
@@ -51,11 +51,11 @@ struct Deviation {
   }
 };
 
-// Compares the sum of some readings with the reference.
+// Compares the sum of some passes with the reference.
 struct Comparer {
-  const Reading& reference;
-  std::vector<const Reading*> parts = {};
-  std::vector<const Reading*> repeats = {};  // [parts] A part without a repeat stands here itself.
+  const AuditPass& reference;
+  std::vector<const AuditPass*> parts = {};
+  std::vector<const AuditPass*> repeats = {};  // [parts] The repeat, or else the part itself.
   std::size_t entries = SIZE_MAX;  // A script may have further backward passes in some steps.
   double tolerance = 0;
   double earlier_norm = 0;
@@ -71,20 +71,20 @@ struct Comparer {
 // schedule, such as a weight that grows with the iteration, the parts then differ harmlessly. So
 // this extrapolates linearly from a part and its repeat to the iteration of the reference.
 Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool is_sum) const {
-  const auto value = [&](const Reading& reading) -> double {
-    const std::vector<float>& values = reading.projection->entries[entry].*field;
+  const auto value = [&](const AuditPass& pass) -> double {
+    const std::vector<float>& values = pass.sketch->entries[entry].*field;
     return index < values.size() ? values[index] : 0;
   };
-  const auto weight_of = [&](const Reading& part) {  // g(ABC) = g(CBC) + g(AAC) - g(CAC)
-    return (part.swaps == kSwaps - 1 ? -1 : 1) * part.projection->entries[entry].weight;
+  const auto weight_of = [&](const AuditPass& part) {  // g(ABC) = g(CBC) + g(AAC) - g(CAC)
+    return (part.swaps == kSwaps - 1 ? -1 : 1) * part.sketch->entries[entry].weight;
   };
   double weights = 0;
-  for (const Reading* part : parts) weights += weight_of(*part);
+  for (const AuditPass* part : parts) weights += weight_of(*part);
   double sum = 0;
   double size = 0;
   double movement = 0;
   for (std::size_t p = 0; p < parts.size(); ++p) {
-    if (!(parts[p]->projection->entries[entry].weight > 0)) continue;
+    if (!(parts[p]->sketch->entries[entry].weight > 0)) continue;
     const double share = is_sum ? 1 : weight_of(*parts[p]) / weights;
     const double first = value(*parts[p]);
     const double change = value(*repeats[p]) - first;
@@ -105,10 +105,10 @@ Deviation Comparer::deviation(Field field, bool is_sum) const {
   Deviation found;
   double sizes = 0;  // Sum of the groups' squares, with their floors.
   for (std::size_t entry = 0; entry < entries; ++entry) {
-    const std::size_t count = (reference.projection->entries[entry].*field).size();
-    std::vector<Squares> groups(count / protocol::kProjectionColumns + 1);
+    const std::size_t count = (reference.sketch->entries[entry].*field).size();
+    std::vector<Squares> groups(count / protocol::kSketchColumns + 1);
     for (std::size_t index = 0; index < count; ++index)
-      groups[index / protocol::kProjectionColumns].add(number(field, entry, index, is_sum));
+      groups[index / protocol::kSketchColumns].add(number(field, entry, index, is_sum));
     Squares all;
     for (const Squares& group : groups) all.add(group);
     const double min_norm = field == kGradient ? std::max(std::sqrt(all.size), earlier_norm) : 0;
@@ -126,28 +126,28 @@ Deviation Comparer::deviation(Field field, bool is_sum) const {
   return found;
 }
 
-Comparer comparer_of(std::span<const Reading> readings, double earlier_norm, bool may_overflow) {
+Comparer comparer_of(std::span<const AuditPass> passes, double earlier_norm, bool may_overflow) {
   Comparer comparer{
-      .reference = readings.front(), .earlier_norm = earlier_norm, .may_overflow = may_overflow};
-  for (const Reading& reading : readings) {
-    if (reading.role == Reading::Role::Control) continue;
-    comparer.entries = std::min(comparer.entries, reading.projection->entries.size());
-    comparer.tolerance = std::max(comparer.tolerance, reading.projection->tolerance);
-    if (reading.role != Reading::Role::Part) continue;
-    const auto repeat = std::ranges::find_if(readings, [&](const Reading& other) {
-      return other.role == Reading::Role::Repeat && other.range == reading.range;
+      .reference = passes.front(), .earlier_norm = earlier_norm, .may_overflow = may_overflow};
+  for (const AuditPass& pass : passes) {
+    if (pass.role == AuditPass::Role::Control) continue;
+    comparer.entries = std::min(comparer.entries, pass.sketch->entries.size());
+    comparer.tolerance = std::max(comparer.tolerance, pass.sketch->tolerance);
+    if (pass.role != AuditPass::Role::Part) continue;
+    const auto repeat = std::ranges::find_if(passes, [&](const AuditPass& other) {
+      return other.role == AuditPass::Role::Repeat && other.range == pass.range;
     });
-    comparer.parts.push_back(&reading);
-    comparer.repeats.push_back(repeat == readings.end() ? &reading : &*repeat);
+    comparer.parts.push_back(&pass);
+    comparer.repeats.push_back(repeat == passes.end() ? &pass : &*repeat);
   }
   return comparer;
 }
 
-Comparison compare_parts(Comparer comparer, std::span<const Reading> readings) {
+Comparison compare_parts(Comparer comparer, std::span<const AuditPass> passes) {
   using enum Comparison::Result;
   const Deviation mean = comparer.deviation(kGradient, false);
   const double norm = std::sqrt(mean.total.reference);
-  if (!(norm > 0)) return {Blind};
+  if (!(norm > 0)) return {NoGradient};
   const bool do_buffers_agree =
       comparer.deviation(&protocol::Projection::Entry::buffers, false).is_explained;
   const Deviation sum = comparer.deviation(kGradient, true);
@@ -162,17 +162,17 @@ Comparison compare_parts(Comparer comparer, std::span<const Reading> readings) {
   const double error = std::sqrt(mean.total.error);
   found.result = PartsDiffer;
   found.error = do_buffers_agree ? error / norm : HUGE_VAL;
-  for (const Reading& reading : readings) {
-    if (reading.role == Reading::Role::Control) continue;
-    if (reading.projection->draws != comparer.reference.projection->draws) return {FreeDraws};
-    if (reading.role != Reading::Role::CrossCheck) continue;
-    comparer.parts = comparer.repeats = {&reading};
+  for (const AuditPass& pass : passes) {
+    if (pass.role == AuditPass::Role::Control) continue;
+    if (pass.sketch->draws != comparer.reference.sketch->draws) return {Unseeded};
+    if (pass.role != AuditPass::Role::CrossCheck) continue;
+    comparer.parts = comparer.repeats = {&pass};
     if (comparer.deviation(kGradient, false).is_explained) continue;
     found.result = WorkersDiffer;
-    found.deviant = reading.worker;
+    found.differing = pass.worker;
   }
   if (!mean.is_explained && std::sqrt(mean.total.movement) > kCurvature * error)
-    found.result = Moves;
+    found.result = Unstable;
   return found;
 }
 
@@ -182,18 +182,18 @@ struct Controls {
   Deviation dither;
 };
 
-// `controls` has the swaps in the order of their numbers, and then the dithered reading.
-Controls read_controls(std::span<const Reading> controls, const Comparer& usual) {
+// `controls` has the swaps in the order of their numbers, and then the dithered pass.
+Controls read_controls(std::span<const AuditPass> controls, const Comparer& usual) {
   using enum Controls::Swaps;
-  const protocol::Projection& first = *controls.front().projection;
-  const auto deviation = [&](std::span<const Reading> others, double tolerance) {
+  const protocol::Projection& first = *controls.front().sketch;
+  const auto deviation = [&](std::span<const AuditPass> others, double tolerance) {
     Comparer comparer{.reference = controls.front(),
                       .entries = first.entries.size(),
                       .tolerance = tolerance,
                       .earlier_norm = usual.earlier_norm,
                       .may_overflow = usual.may_overflow};
-    for (const Reading& other : others) {
-      comparer.entries = std::min(comparer.entries, other.projection->entries.size());
+    for (const AuditPass& other : others) {
+      comparer.entries = std::min(comparer.entries, other.sketch->entries.size());
       comparer.parts.push_back(&other);
     }
     comparer.repeats = comparer.parts;
@@ -202,14 +202,14 @@ Controls read_controls(std::span<const Reading> controls, const Comparer& usual)
   Deviation dither = deviation(controls.last(1), 0);
   if (!std::isfinite(dither.relative())) dither = {};
 
-  const std::span<const Reading> swapped = controls.subspan(1, kSwaps - 1);
+  const std::span<const AuditPass> swapped = controls.subspan(1, kSwaps - 1);
   bool has_same_shapes = true;
   bool has_same_weights = true;
-  for (const Reading& other : swapped) {
+  for (const AuditPass& other : swapped) {
     constexpr auto kWeight = &protocol::Projection::Entry::weight;
-    has_same_shapes &= other.projection->shapes == first.shapes;
+    has_same_shapes &= other.sketch->shapes == first.shapes;
     has_same_weights &=
-        std::ranges::equal(other.projection->entries, first.entries, {}, kWeight, kWeight);
+        std::ranges::equal(other.sketch->entries, first.entries, {}, kWeight, kWeight);
   }
   // The limit is relative to three gradients together. With equal weights the backward passes have
   // one scale, so they round alike too, and the tolerance of one gradient is enough.
@@ -220,27 +220,27 @@ Controls read_controls(std::span<const Reading> controls, const Comparer& usual)
 
 }  // namespace
 
-Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow) {
+Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool may_overflow) {
   using enum Comparison::Result;
   using enum Controls::Swaps;
-  Comparer comparer = comparer_of(readings, earlier_norm, may_overflow);
-  Comparison tight = compare_parts(comparer, readings);
-  const bool has_controls = readings.back().role == Reading::Role::Control;
-  if (!has_controls || tight.result <= Blind || tight.result == FreeDraws) return tight;
+  Comparer comparer = comparer_of(passes, earlier_norm, may_overflow);
+  Comparison tight = compare_parts(comparer, passes);
+  const bool has_controls = passes.back().role == AuditPass::Role::Control;
+  if (!has_controls || tight.result <= NoGradient || tight.result == Unseeded) return tight;
 
-  const Controls controls = read_controls(readings.last(kSwaps + 1), comparer);
+  const Controls controls = read_controls(passes.last(kSwaps + 1), comparer);
   comparer.dither = controls.dither;
-  Comparison loose = compare_parts(comparer, readings);
+  Comparison loose = compare_parts(comparer, passes);
   if (loose.result > Sum) return loose;
   // The swaps run in different iterations, so a loss that moves makes them differ too.
   const bool is_coupled = controls.swaps == Differ && !tight.has_schedule;
-  const bool is_gross = loose.error > kLargestRounding;
-  if (is_coupled || (is_gross && controls.swaps != AddUp)) {
+  const bool is_severe = loose.error > kMaxRounding;
+  if (is_coupled || (is_severe && controls.swaps != AddUp)) {
     if (tight.result == WorkersDiffer) tight.result = PartsDiffer;  // Their GPUs may differ.
     return tight;
   }
   using enum Comparison::Evidence;
-  loose.evidence = controls.swaps == AddUp && !is_gross ? Swaps : Dither;
+  loose.evidence = controls.swaps == AddUp && !is_severe ? Swaps : Dither;
   return loose;
 }
 
@@ -248,15 +248,15 @@ std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batch
   // Some scripts need even parts. But if the run may slice micro-batches, the audit must do so too.
   const bool takes_pairs = batch.prefers_pairs && batch.multiple % 2 == 1 && batch.grain != 2 &&
                            size / 2 >= batch.min_part + batch.multiple;
-  const std::uint64_t unit = batch.multiple * (takes_pairs ? 2 : 1);
-  const std::uint64_t units = size / unit;
-  const std::uint64_t min_units = (batch.min_part + unit - 1) / unit;
-  if (units < 2 * min_units) return {{0, size}};
-  std::uint64_t first = units / 2;
-  const bool is_edge = batch.grain > unit && first * unit % batch.grain == 0;
-  const std::uint64_t shift = is_edge ? min_units : 1 - units % 2;
-  if (first >= min_units + shift) first -= shift;
-  return {{0, first * unit}, {first * unit, size - first * unit}};
+  const std::uint64_t grain = batch.multiple * (takes_pairs ? 2 : 1);
+  const std::uint64_t grains = size / grain;
+  const std::uint64_t min_grains = (batch.min_part + grain - 1) / grain;
+  if (grains < 2 * min_grains) return {{0, size}};
+  std::uint64_t first = grains / 2;
+  const bool is_edge = batch.grain > grain && first * grain % batch.grain == 0;
+  const std::uint64_t shift = is_edge ? min_grains : 1 - grains % 2;
+  if (first >= min_grains + shift) first -= shift;
+  return {{0, first * grain}, {first * grain, size - first * grain}};
 }
 
 }  // namespace paceline::lockstep

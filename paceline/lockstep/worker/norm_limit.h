@@ -11,7 +11,7 @@ namespace paceline::lockstep {
 
 // The worker's side of the guard against corrupt gradients (core/gradient_guard.h). Invariant: only
 // finite gradients that the script has applied raise the limit.
-class GradientScreen {
+class NormLimit {
  public:
   // A GradScaler lets gradients overflow on purpose, but only a few times in a row. Returns the
   // norm, or 0 for such an expected overflow, which the guard then ignores.

@@ -5,8 +5,8 @@
 
 namespace paceline::lockstep {
 
-// A run is deserted if it has no worker, and no agent starts one again. This file decides whether
-// such a run waits or ends. A run that ends too soon loses a model that is on its way back.
+// This file decides whether a run waits or ends when it has no worker, and no agent starts one
+// again. A run that ends too soon loses a model that is on its way back.
 
 enum class StartStage : std::uint8_t {
   AwaitsMachine,  // The first machine has no worker, and no other one has joined.
@@ -23,7 +23,7 @@ enum class WorkStage : std::uint8_t {
   Complete,       // The scripts that trained have ended.
 };
 
-enum class Remedy : std::uint8_t {
+enum class Fallback : std::uint8_t {
   // These apply only while a machine is missing, and until their deadlines. They delay a shutdown.
   AwaitReboot,       // The machine may join again, and start its script again.
   AwaitLostMachine,  // The machine may still be running, with the model.
@@ -33,9 +33,9 @@ enum class Remedy : std::uint8_t {
   Fail,
 };
 
-// Returns what a deserted run tries, in order. It uses the first remedy that applies.
+// Returns what a run without workers tries, in order. It uses the first fallback that applies.
 //
-// Invariant: the last remedy always applies.
-std::vector<Remedy> remedies_for(StartStage start, WorkStage work);
+// Invariant: the last fallback always applies.
+std::vector<Fallback> fallbacks_for(StartStage start, WorkStage work);
 
 }  // namespace paceline::lockstep

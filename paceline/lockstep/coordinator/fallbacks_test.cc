@@ -1,17 +1,17 @@
-#include "paceline/lockstep/coordinator/desertion.h"
+#include "paceline/lockstep/coordinator/fallbacks.h"
 
 #include <gtest/gtest.h>
 
-namespace paceline::lockstep::desertion_test {
+namespace paceline::lockstep::fallbacks_test {
 
-TEST(DesertionTest, ARunWaitsOnlyForMachinesThatCanHelp) {
+TEST(FallbacksTest, ARunWaitsOnlyForMachinesThatCanHelp) {
   using enum StartStage;
   using enum WorkStage;
-  using enum Remedy;
+  using enum Fallback;
   struct Row {
     StartStage start;
     WorkStage work;
-    std::vector<Remedy> remedies;
+    std::vector<Fallback> fallbacks;
   };
   const std::vector<Row> rows = {
       {AwaitsMachine, Untrained, {AwaitStartup}},
@@ -26,7 +26,7 @@ TEST(DesertionTest, ARunWaitsOnlyForMachinesThatCanHelp) {
       {AwaitsNobody, Complete, {Succeed}},
   };
   for (const Row& row : rows)
-    EXPECT_EQ(remedies_for(row.start, row.work), row.remedies) << "row " << &row - rows.data();
+    EXPECT_EQ(fallbacks_for(row.start, row.work), row.fallbacks) << "row " << &row - rows.data();
 }
 
-}  // namespace paceline::lockstep::desertion_test
+}  // namespace paceline::lockstep::fallbacks_test

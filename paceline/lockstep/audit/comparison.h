@@ -8,10 +8,10 @@
 #include "paceline/protocol/messages.h"
 #include "paceline/sync/shares.h"
 
-// The arithmetic of an audit: which parts the workers compute, and what their projections say.
+// The arithmetic of an audit: which parts the workers compute, and what their sketches say.
 //
-// A projection is a few random sums of a gradient (Alon, Matias and Szegedy 1996). It is linear, so
-// the projections of the parts add up to that of the whole if the gradients do. It also keeps norms
+// A sketch is a few random sums of a gradient (Alon, Matias and Szegedy 1996). It is linear, so
+// the sketches of the parts add up to that of the whole if the gradients do. It also keeps norms
 // on average, so their difference shows how large an error is.
 //
 // A GPU chooses the order of a sum by its model and by the tensor's shape. Below float32, the
@@ -25,8 +25,8 @@
 namespace paceline::lockstep {
 
 // A forward and backward pass that only serves an audit. One worker computes some positions of the
-// audited batch with the audited weights, and sends a projection of the gradient.
-struct Reading {
+// audited batch with the audited weights, and sends a sketch of the gradient.
+struct AuditPass {
   enum class Role : std::uint8_t {
     Reference,  // All positions at once.
     Part,
@@ -38,7 +38,7 @@ struct Reading {
   WorkerId worker;
   protocol::Range range;
   std::uint32_t window = 0;  // Accumulation windows of the worker since the audit began.
-  std::optional<protocol::Projection> projection = {};
+  std::optional<protocol::Projection> sketch = {};
   std::uint8_t swaps = 0;  // As in Audit::Task, like the next field.
   double dither = 0;
 };
@@ -50,11 +50,11 @@ struct Comparison {
   enum class Result : std::uint8_t {
     Mean,           // The reference is the weighted mean of the parts.
     Sum,            // It is their sum.
-    Blind,          // The gradient is missing, zero or not finite.
+    NoGradient,     // The gradient is missing, zero or not finite.
     PartsDiffer,    // It is neither.
     WorkersDiffer,  // The cross-check on `deviant` differs from it too.
-    Moves,          // The same samples give another gradient each time.
-    FreeDraws,      // The script draws for each sample, and the audit cannot fix these draws.
+    Unstable,       // The same samples give another gradient each time.
+    Unseeded,       // The script draws for each sample, and the audit cannot fix these draws.
   };
   // Why a Mean or a Sum holds, from the strongest evidence to the weakest.
   enum class Evidence : std::uint8_t {
@@ -62,19 +62,19 @@ struct Comparison {
     Swaps,   // The swaps do, and the parts differ no more than the dither explains.
     Dither,  // The dither explains the difference, but the swaps could not rule out a fault.
   };
-  Result result = Result::Blind;
+  Result result = Result::NoGradient;
   double error = 0;  // Error of the mean or the sum, relative to the reference.
   double norm = 0;   // of the reference
-  WorkerId deviant = {};
+  WorkerId differing = {};
   bool has_schedule = false;  // The repeats differ from their parts.
   Evidence evidence = Evidence::Parts;
   double limit = 0;  // Largest relative error that would have passed.
 };
 
-// All readings have projections, the first one is the reference, and any controls come last. A
+// All passes have sketches, the first one is the reference, and any controls come last. A
 // gradient far below `earlier_norm` consists of rounding errors. With `may_overflow`, only finite
 // numbers count.
-Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow);
+Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool may_overflow);
 
 // Cuts `size` positions into two parts that the batching allows, or returns them whole. The first
 // part is the smaller one. With equal parts, an unweighted mean would equal the weighted one, and
