@@ -1,7 +1,5 @@
 #include "paceline/core/memory_need.h"
 
-#include <algorithm>
-
 #include "paceline/base/text.h"
 
 namespace paceline::core {

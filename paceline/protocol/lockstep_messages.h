@@ -553,8 +553,7 @@ struct FetchReplica {
   std::uint64_t window_bytes = 0;  // Window of the transfer.
   bool operator==(const FetchReplica&) const = default;
 };
-// A replica follows in chunks with this number: the flat model, and then the script's state in its
-// own format.
+// A replica follows in chunks with this number: the flat model, then the script's opaque state.
 struct ReplicaOffer {
   std::uint64_t number = 0;
   Position position;

@@ -41,9 +41,8 @@ struct AuditStep {
   double seconds = 0;  // Estimate, without the exchange.
 };
 
-// One attempt of an audit, on one batch. It plans which worker makes which audit pass in which
-// step, and collects the sketches. An audit pass is a forward and backward pass that only serves
-// the audit.
+// One attempt of an audit, on one batch. It plans which worker makes which AuditPass in which
+// step, and collects the sketches.
 //
 // For example, the reference worker (the fastest one) computes the gradient of samples 0 to 2 in
 // one pass. That is the reference. The auditors compute sample 0, and samples 1 and 2, as two

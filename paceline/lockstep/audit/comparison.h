@@ -71,9 +71,8 @@ struct Comparison {
   double limit = 0;  // Largest relative error that would have passed.
 };
 
-// All passes have sketches, the first one is the reference, and any controls come last. A
-// gradient far below `earlier_norm` consists of rounding errors. With `may_overflow`, only finite
-// numbers count.
+// All passes have sketches. The reference comes first, and any controls last. A gradient far below
+// `earlier_norm` consists of rounding errors. With `may_overflow`, only finite numbers count.
 Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool may_overflow);
 
 // Cuts `size` positions into two parts that the batching allows, or returns them whole. The first

@@ -34,8 +34,7 @@ struct AuditDecision {
 //
 // A wrong refusal costs the whole speed-up, so a small or doubtful error must show in two batches.
 // A single ReLU whose input is rounded to the other side of 0 can cause such an error.
-// If other samples do not show the error, the run shares its steps, but the verdict keeps the
-// error.
+// If other samples pass, the run shares its steps, but the verdict keeps the error.
 class AuditJudge {
  public:
   // With `is_exact` the user accepts no small error, and with `must_split` wants parts in any case.

@@ -35,8 +35,7 @@ class Phases {
 
   // Returns the outsider into whose phase the run should go now.
   std::optional<WorkerId> first_in_next() const;
-  // Makes all members outsiders, so the caller removes them. Returns the outsiders that are in the
-  // phase of `first`.
+  // Makes all members outsiders, so the caller removes them. Returns those in the phase of `first`.
   std::map<WorkerId, Member> enter(WorkerId first,
                                    const std::function<bool(WorkerId)>& is_receiving);
   bool is_gathering();  // The first step of the phase waits for a worker of the last one.

@@ -60,8 +60,7 @@ class ErrorFeedback {
 
   // Begins the attempt `id`, unless it has begun. `committed` is the id of the last commit.
   void begin(std::uint64_t id, std::uint64_t committed);
-  // Adds the last error to the values, packs them, and keeps the new error. This overwrites the
-  // values.
+  // Adds the last error to the values in place, packs them, and keeps the new error.
   Payload pack(const BucketFormat& format, std::span<float> values, BufferPool& pool,
                std::uint32_t groups = 1, float limit = HUGE_VALF);
 

@@ -128,8 +128,7 @@ Action ScriptLoop::flush() {
 
 Action ScriptLoop::finish(bool is_valid) {
   if (!loop_ || !loop_->has_ended) {
-    // A script that fails while it loads weights has a mix of old and new ones, which nobody may
-    // use.
+    // A script that fails while it loads weights has an invalid mix of old and new ones.
     const bool merges = doing_ == Action::Merge;
     if (merges && script_.merger.task().kind <= MergeTask::Kind::Adopt) {
       script_.merger.reset();

@@ -11,8 +11,7 @@ namespace paceline::lockstep {
 // Moves replicas between a worker and its coordinator, while the script does something else. It
 // also keeps the worker's backup (protocol::Spare).
 //
-// Invariants: (1) the script gets a replica whole or not at all; (2) only the backup outlives a
-// link.
+// Invariants: (1) the script never gets a partial replica; (2) only the backup outlives a link.
 class StateTransfer {
  public:
   StateTransfer(const protocol::Enroll& script, core::Outbox& out, BufferPool& pool)

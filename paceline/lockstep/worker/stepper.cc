@@ -109,8 +109,7 @@ bool Stepper::withdraw_step() {
   return true;
 }
 
-// A step that forbids an abort counts, since it may have changed the replica. Its samples go into
-// the backlog.
+// After forbid_abort() the replica may have changed, so the step counts, with a backlog.
 void Stepper::abort_step() {
   step_->is_failed = true;
   if (step_->forbids_abort) end_step({});

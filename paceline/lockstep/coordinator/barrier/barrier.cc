@@ -259,9 +259,8 @@ bool Barrier::fetch(const BestReplica& best, Snapshots::Kind kind) {
   return false;
 }
 
-// Fetches the replica with which the next plan begins. All workers wait meanwhile. So this asks
-// only for a brief snapshot, which has no weights, if the receivers can get the weights from their
-// base.
+// Fetches the replica with which the next plan begins. All workers wait meanwhile, so this asks for
+// a snapshot without weights if the receivers can get the weights from their base.
 const Replica* Barrier::fetch_for(const BarrierAction& begin, const BestReplica& best) {
   const MergeLog& log = replication_.merge_log;
   const std::optional<Replica>& brief = snapshots_.brief();

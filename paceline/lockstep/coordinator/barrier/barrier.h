@@ -13,8 +13,7 @@ namespace paceline::lockstep {
 // is open. It shows the run to decide(), and carries out the actions. Each input begins a new pass
 // from the workers' reports, so a worker that dies halfway leaves nothing to undo.
 //
-// Invariant: all workers of the plan have the same weights when they begin a round after a
-// barrier.
+// Invariant: after a barrier, all workers of the plan begin with the same weights.
 class Barrier {
  public:
   Barrier(RunState& run, const Job& job, Replication& replication, Membership& members,

@@ -85,8 +85,7 @@ struct BarrierAction {
     Complete,  // The training is over.
     Fetch,     // The coordinator fetches the best replica before its worker leaves.
     Release,   // The worker may go.
-    // The run adopts the epoch of the best replica. These workers stay, although their scripts have
-    // ended.
+    // The run adopts the best replica's epoch. These workers stay, though their scripts have ended.
     Enter,
     Recover,  // The worker catches up while the others train.
     Join,     // The worker gets the base of merges while the others train.

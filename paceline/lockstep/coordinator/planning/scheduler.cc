@@ -295,8 +295,7 @@ void Scheduler::assign(std::uint64_t until) {
 
 // ---- plans ----
 
-// Without a best replica, rounds are open. Then just the workers of the plan have the run's
-// replica.
+// Without a best replica, rounds are open. Then only the plan's workers have the run's replica.
 std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   const auto [epoch, until] = run_.progress.loop();
   const std::uint64_t step = best != nullptr ? best->position.step : rounds_.next_step();

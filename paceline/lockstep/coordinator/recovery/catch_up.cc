@@ -25,8 +25,7 @@ double transfer_seconds(const Snapshots& snapshots, Link link, double bytes) {
 }  // namespace
 
 // After merges, the MergeLog has moved a straggler's base already, so one final message is
-// enough. But a transfer that has begun may carry a whole replica, and a deadline must allow for
-// that.
+// enough. But a deadline must allow for a whole replica if a transfer has begun.
 double Replication::copy_seconds(WorkerId worker) const {
   if (!merges(run.progress.mode()) || !run.roster.find(worker) || transfers.is_sending(worker))
     return replay.copy_seconds(worker);

@@ -39,8 +39,7 @@ double relative_distance(const std::vector<float>& sample, const std::vector<flo
   return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
 }
 
-// Returns the worker whose value is above `min_value` and far above those of all other workers,
-// if there are any.
+// Returns the worker whose value is above `min_value`, and far above any other worker's.
 std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double min_value) {
   if (values.size() < 2) return std::nullopt;
   const auto top =

@@ -72,8 +72,7 @@ CatchUpStep Joiners::next(WorkerId id) {
   return joins ? CatchUpStep::Arrive : CatchUpStep::Wait;
 }
 
-// A link keeps its order. So the answer to a RollCall shows that the worker has all that was sent
-// before it.
+// A link keeps its order, so the answer to a RollCall acknowledges all earlier messages.
 CatchUpStep Joiners::advance(WorkerId worker, Stage& stage) {
   if (stage == Stage::Queued && !is_busy()) stage = Stage::Done;
   if (stage == Stage::AwaitsCopy) {

@@ -47,8 +47,7 @@ class Journal {
   std::size_t capacity() const { return capacity_; }  // exchanges
   // Returns the steps from `replica` to the run's, or null if the journal lacks some.
   std::optional<std::size_t> lag(ReplicaId replica) const;
-  // Sends the step that follows `replica` as this round, and returns its result. The lag must be
-  // above 0.
+  // Sends the step after `replica` as this round, and returns its result. Needs a lag above 0.
   ReplicaId replay(ReplicaId replica, WorkerId worker, std::uint64_t round,
                    core::Outbox& out) const;
 

@@ -27,8 +27,7 @@ class MergeLog {
 
   bool leads(std::uint64_t from, std::uint64_t to) const;
   std::size_t missed_bytes(WorkerId worker) const;  // of the merges that follow its base
-  // Sends the merges that follow the worker's base, until they have `bytes`. Returns false if more
-  // are left.
+  // Sends the merges after the worker's base until they have `bytes`. Returns false if more remain.
   bool feed(WorkerId worker, core::Outbox& out, std::size_t bytes = SIZE_MAX);
   // The merges from these bases on stay, until they are as large as a copy.
   void pin(std::set<std::uint64_t> bases) { pinned_ = std::move(bases); }

@@ -9,8 +9,7 @@
 
 namespace paceline::lockstep {
 
-// What a worker that is behind needs next. Replayer and Joiners decide it, and Membership carries
-// it out.
+// What a recovering worker needs next. Replayer and Joiners decide, and Membership acts.
 enum class CatchUpStep : std::uint8_t { Wait, Copy, Replay, RollCall, Arrive, Fail };
 
 // Decides when the coordinator fetches a replica, and passes the snapshot on to workers.
@@ -37,8 +36,7 @@ class StateTransfers {
   // more than `trained` positions.
   std::optional<WorkerId> find_backup(std::uint64_t trained) const;
 
-  // The worker is to load the replica, which counts as this round. The weights are not sent if
-  // they are its base.
+  // Makes the worker load the replica as this round. Omits the weights if they are its base.
   void send(WorkerId worker, Replica replica, bool needs_optimizer, std::uint64_t round);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
   void take(WorkerId worker, const protocol::Spare& backup);

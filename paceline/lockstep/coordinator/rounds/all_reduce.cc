@@ -249,8 +249,7 @@ std::optional<double> AllReduce::advance(Round& round) {
     have_gathered = have_gathered && vector.has_gathered;
   }
   // `is_unseen` means that the means bypass the coordinator, through aggregators or a collective.
-  // An exchange with only step flags and no gradient passes the coordinator even if the round has a
-  // group.
+  // An exchange with only step flags passes the coordinator even if the round has a group.
   const bool is_unseen = is_spread(route) || (route.group != 0 && exchange.averaged == 0);
   if (is_unseen && !exchange.offered) exchange.offered = run_.out.now();
   // The coordinator's own means go before the Commit, on the same links.

@@ -1,7 +1,6 @@
 #include "paceline/lockstep/coordinator/rounds/round_rules.h"
 
 #include <algorithm>
-#include <deque>
 #include <set>
 #include <utility>
 

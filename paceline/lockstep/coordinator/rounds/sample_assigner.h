@@ -6,10 +6,9 @@
 
 namespace paceline::lockstep {
 
-// Assigns the samples of the next steps to the workers of the plan. A position is a sample's place
-// in the order in which the script alone would train. A step that cannot be repeated may lose a
-// worker's positions. They go into a backlog, which later steps train. Without it, each failure
-// would silently drop samples from the epoch.
+// Assigns the samples of the next steps to the workers of the plan. A step that cannot be repeated
+// may lose a worker's positions. They go into a backlog, which later steps train. Without it, each
+// failure would silently drop samples from the epoch.
 //
 // Invariant: between two barriers, each position is in one round at most.
 class SampleAssigner {
@@ -20,8 +19,7 @@ class SampleAssigner {
   std::uint64_t epoch_start() const { return epoch_start_; }
   void begin_at(const protocol::Position& position, std::uint64_t epoch);
 
-  // Fills the round with steps before `until`. If there are none, it gets an extra step for
-  // the backlog.
+  // Fills the round with steps before `until`, or else with an extra step for the backlog.
   void split_batches(Round& round, std::uint64_t until);
 
  private:
