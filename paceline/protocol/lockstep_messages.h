@@ -220,7 +220,7 @@ struct PartRule {
 };
 
 // A worker's share of an audit. The worker computes parts of the audited batch without training on
-// them, and sends a Projection for each (lockstep/audit). It switches random draws and batch norm
+// them, and sends a Sketch for each (lockstep/audit). It switches random draws and batch norm
 // off for them. Orders with the same `number` use the same batch: the one at which the first of
 // them arrived. A script's own loop also keeps the weights of that moment.
 struct Audit {
@@ -260,16 +260,16 @@ struct Calibrated {
 
 // The coordinator tells the main worker that the plan leaves it out. Its script may still run its
 // loop on dummy batches while the others wait. With the rule, it can make these batches small.
-struct SitOut {
+struct Idle {
   PartRule rule = {};
-  bool operator==(const SitOut&) const = default;
+  bool operator==(const Idle&) const = default;
 };
 
 // A sketch has this number of floats for each group of tensors.
 inline constexpr std::size_t kSketchColumns = 8;
 
 // A worker has computed a task of an Audit.
-struct Projection {
+struct Sketch {
   struct Entry {
     double weight = 0;  // As in Bucket.
     std::vector<float> gradient;
@@ -284,7 +284,7 @@ struct Projection {
   std::uint64_t nanoseconds = 0;
   double roundoff = 0;  // Unit roundoff of the pass's coarsest arithmetic, or 0 from float32 on.
   std::uint64_t shapes = 0;  // Hash of the sizes of the layers' inputs.
-  bool operator==(const Projection&) const = default;
+  bool operator==(const Sketch&) const = default;
 };
 
 // What a round does with gradients that are infinite or NaN.
@@ -567,13 +567,13 @@ struct ReplicaOffer {
 };
 // A backup is a replica that a worker keeps without loading it, in case the hosts that train are
 // lost. The worker tells the coordinator which backup it has, if any.
-struct Spare {
+struct Backup {
   std::optional<Position> position;
-  bool operator==(const Spare&) const = default;
+  bool operator==(const Backup&) const = default;
 };
-// The coordinator tells a worker to drop its backup. The worker answers with an empty Spare.
-struct DropSpare {
-  bool operator==(const DropSpare&) const = default;
+// The coordinator tells a worker to drop its backup. The worker answers with an empty Backup.
+struct DropBackup {
+  bool operator==(const DropBackup&) const = default;
 };
 
 // The payload has what the main script's framework has decided, such as its best model. The

@@ -28,11 +28,11 @@ using MessageVariant = std::variant<
     Progress, Ask, Evaluate, Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
     FetchWeights, CommitMarker, Enroll, Probe, Assign, Bucket, Mean, Commit, Abandon, Report,
     EpochOver, FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered,
-    Unreachable, Reroute, Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
-    BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket, ScriptTiming,
-    SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed, GroupFailed, GroupBusy, LeaveGroup,
-    Calibrate, SitOut, Calibrated, ShardNorms, FetchOptimizer, FetchScriptState, ScriptState,
-    PushCorrupt, OwnPartitions, DataSet, LearningRates>;
+    Unreachable, Reroute, Lead, Backup, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
+    BackgroundAudit, Merged, Decisions, Rebase, Invitation, Sketch, PushBucket, ScriptTiming,
+    SharedEvaluation, Begun, DropBackup, GroupStore, GroupFormed, GroupFailed, GroupBusy,
+    LeaveGroup, Calibrate, Idle, Calibrated, ShardNorms, FetchOptimizer, FetchScriptState,
+    ScriptState, PushCorrupt, OwnPartitions, DataSet, LearningRates>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -21,7 +21,7 @@ namespace paceline::protocol {
 // must still report its loss.
 template <typename T>
 inline constexpr bool kMayBeNonFinite =
-    kIsOneOf<T, Progress, Evaluated, Report, Bucket, Offer, Metric, Projection::Entry>;
+    kIsOneOf<T, Progress, Evaluated, Report, Bucket, Offer, Metric, Sketch::Entry>;
 
 constexpr std::string_view require(bool holds, std::string_view problem) {
   return holds ? std::string_view() : problem;
@@ -260,11 +260,11 @@ inline std::string_view validate(const Finding& finding) {
 inline std::string_view validate(const Audit::Task& task) {
   return require(task.swaps < 4 && task.dither <= 0.01, "a control out of range");
 }
-inline std::string_view validate(const Projection::Entry& entry) {
+inline std::string_view validate(const Sketch::Entry& entry) {
   return require(entry.gradient.size() + entry.buffers.size() <= 1024,
                  "a sketch that is too large");
 }
-inline std::string_view validate(const Projection& sketch) {
+inline std::string_view validate(const Sketch& sketch) {
   return require(sketch.entries.size() <= 16 && sketch.tolerance <= 0.1 && sketch.roundoff <= 0.01,
                  "a sketch out of range");
 }

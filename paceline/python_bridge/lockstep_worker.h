@@ -133,7 +133,7 @@ class LockstepWorker {
     use_locked([&](Worker& worker) { worker.loop().end_step({sample.begin(), sample.end()}); });
   }
 
-  // Sends a Projection or a Calibrated. No task sleeps for the floor, but its time must predict
+  // Sends a Sketch or a Calibrated. No task sleeps for the floor, but its time must predict
   // that of a step.
   template <typename Answer>
   void answer_task(Answer answer) PACELINE_EXCLUDES(mutex_) {

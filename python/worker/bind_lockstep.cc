@@ -398,7 +398,7 @@ void bind_messages(LockstepClass& type) {
             });
           },
           "effect"_a, "kind"_a, "text"_a, "number"_a, kNoGil)
-      .def("send_sketch", &LockstepWorker::answer_task<protocol::Projection>, "sketch"_a, kNoGil)
+      .def("send_sketch", &LockstepWorker::answer_task<protocol::Sketch>, "sketch"_a, kNoGil)
       .def(
           "send_calibrated",
           [](LockstepWorker& self, std::uint32_t task, std::uint64_t nanoseconds) {

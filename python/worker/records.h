@@ -73,14 +73,14 @@ PACELINE_RECORD(protocol::Audit, "paceline._base.backend.Audit") {
   field("tasks", tasks);
 }
 
-PACELINE_RECORD(protocol::Projection::Entry, "paceline._base.backend.SketchEntry") {
+PACELINE_RECORD(protocol::Sketch::Entry, "paceline._base.backend.SketchEntry") {
   auto& [weight, gradient, buffers] = record;
   field("weight", weight);
   field("gradient", gradient);
   field("buffers", buffers);
 }
 
-PACELINE_RECORD(protocol::Projection, "paceline._base.backend.Sketch") {
+PACELINE_RECORD(protocol::Sketch, "paceline._base.backend.Sketch") {
   auto& [audit, task, entries, tolerance, draws, nanoseconds, roundoff, shapes] = record;
   field("audit", audit);
   field("task", task);

@@ -22,11 +22,11 @@ bool read_sketches(AuditAttempt& attempt) {
       std::string line;
       if (!std::getline(std::cin, line)) return false;
       const json fields = json::parse(line);
-      protocol::Projection sketch{.audit = order.number,
-                                  .task = index,
-                                  .tolerance = fields["tolerance"],
-                                  .roundoff = fields["roundoff"],
-                                  .shapes = fields["shapes"]};
+      protocol::Sketch sketch{.audit = order.number,
+                              .task = index,
+                              .tolerance = fields["tolerance"],
+                              .roundoff = fields["roundoff"],
+                              .shapes = fields["shapes"]};
       for (const json& entry : fields["entries"])
         sketch.entries.push_back({entry[0], entry[1], entry[2]});
       attempt.take(worker, sketch);

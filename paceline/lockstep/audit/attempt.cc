@@ -150,7 +150,7 @@ bool AuditAttempt::drop(WorkerId auditor) {
          !passes_for(team_.auditors.front().id).empty();
 }
 
-std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Projection& sketch) {
+std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Sketch& sketch) {
   if (sketch.audit != number_ || !passes_.contains(sketch.task)) return 0;
   AuditPass& pass = passes_[sketch.task];
   if (pass.worker != worker || pass.sketch || pass.window >= window_) return 0;

@@ -70,7 +70,7 @@ class AuditAttempt {
   // Removes an auditor. Returns false if the attempt cannot go on without it.
   bool drop(WorkerId auditor);
   // Returns the positions of the audit pass, or 0 if nobody has asked for this sketch.
-  std::uint64_t take(WorkerId worker, const protocol::Projection& sketch);
+  std::uint64_t take(WorkerId worker, const protocol::Sketch& sketch);
   // Returns passes for compare(), one set for each auditor. It is empty until all have arrived.
   std::vector<std::vector<AuditPass>> complete() const;
 

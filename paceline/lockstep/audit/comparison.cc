@@ -6,8 +6,8 @@
 namespace paceline::lockstep {
 namespace {
 
-using Field = std::vector<float> protocol::Projection::Entry::*;
-constexpr Field kGradient = &protocol::Projection::Entry::gradient;
+using Field = std::vector<float> protocol::Sketch::Entry::*;
+constexpr Field kGradient = &protocol::Sketch::Entry::gradient;
 
 // Floor for the denominator of a relative error, because a tiny gradient is mostly rounding noise.
 // A gradient counts as at least this share of the largest one so far. Each group of its tensors
@@ -149,7 +149,7 @@ Comparison compare_parts(Comparer comparer, std::span<const AuditPass> passes) {
   const double norm = std::sqrt(mean.total.reference);
   if (!(norm > 0)) return {NoGradient};
   const bool do_buffers_agree =
-      comparer.deviation(&protocol::Projection::Entry::buffers, false).is_explained;
+      comparer.deviation(&protocol::Sketch::Entry::buffers, false).is_explained;
   const Deviation sum = comparer.deviation(kGradient, true);
   // A limit from dither may be wide enough for both. A converged gradient is a mean in any case.
   const bool is_closer = comparer.dither.relative() > 0 && sum.total.error < mean.total.error;
@@ -185,7 +185,7 @@ struct Controls {
 // `controls` has the swaps in the order of their numbers, and then the dithered pass.
 Controls read_controls(std::span<const AuditPass> controls, const Comparer& usual) {
   using enum Controls::Swaps;
-  const protocol::Projection& first = *controls.front().sketch;
+  const protocol::Sketch& first = *controls.front().sketch;
   const auto deviation = [&](std::span<const AuditPass> others, double tolerance) {
     Comparer comparer{.reference = controls.front(),
                       .entries = first.entries.size(),
@@ -206,7 +206,7 @@ Controls read_controls(std::span<const AuditPass> controls, const Comparer& usua
   bool has_same_shapes = true;
   bool has_same_weights = true;
   for (const AuditPass& other : swapped) {
-    constexpr auto kWeight = &protocol::Projection::Entry::weight;
+    constexpr auto kWeight = &protocol::Sketch::Entry::weight;
     has_same_shapes &= other.sketch->shapes == first.shapes;
     has_same_weights &=
         std::ranges::equal(other.sketch->entries, first.entries, {}, kWeight, kWeight);

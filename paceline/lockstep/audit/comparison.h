@@ -38,7 +38,7 @@ struct AuditPass {
   WorkerId worker;
   protocol::Range range;
   std::uint32_t window = 0;  // Accumulation windows of the worker since the audit began.
-  std::optional<protocol::Projection> sketch = {};
+  std::optional<protocol::Sketch> sketch = {};
   std::uint8_t swaps = 0;  // As in Audit::Task, like the next field.
   double dither = 0;
 };

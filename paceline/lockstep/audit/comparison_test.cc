@@ -19,8 +19,8 @@ AuditPass pass_of(AuditPass::Role role, protocol::Range range, std::uint32_t win
   gradient.front() = first;
   gradient.back() = second;
   return {role, WorkerId{role == Reference ? 0U : 1U}, range, window,
-          protocol::Projection{.entries = {{static_cast<double>(range.count), gradient}},
-                               .tolerance = 1e-3}};
+          protocol::Sketch{.entries = {{static_cast<double>(range.count), gradient}},
+                           .tolerance = 1e-3}};
 }
 
 // The parts are 8 and `large`, in windows 0 and 1.

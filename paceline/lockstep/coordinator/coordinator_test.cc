@@ -238,7 +238,7 @@ core::Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, Buffe
       return from(node, protocol::Enroll{
                             .tensors = {{"w", {10}}}, .global_batch = 4, .capacity = 1 + near(3)});
     case 1:
-      return from(node, protocol::Spare{position});
+      return from(node, protocol::Backup{position});
     case 2:
       return from(node,
                   protocol::Finding{.effect = static_cast<protocol::Finding::Effect>(below(10)),

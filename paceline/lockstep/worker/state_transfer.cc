@@ -23,7 +23,7 @@ bool StateTransfer::take(const protocol::Chunk& chunk, const Payload& payload) {
   if (!incoming_->take(chunk, payload, out_)) return false;
   if (!incoming_->is_done() || has_delivery()) return true;
   backup_ = std::exchange(incoming_, std::nullopt)->replica();
-  out_.send(kCoordinator, protocol::Spare{backup_->position});
+  out_.send(kCoordinator, protocol::Backup{backup_->position});
   return true;
 }
 
@@ -45,7 +45,7 @@ void StateTransfer::take(const protocol::FetchReplica& fetch) {
 void StateTransfer::drop_backup() {
   backup_.reset();
   if (!has_delivery()) incoming_.reset();
-  out_.send(kCoordinator, protocol::Spare{});
+  out_.send(kCoordinator, protocol::Backup{});
 }
 
 std::optional<Action> StateTransfer::wanted_snapshot() const {

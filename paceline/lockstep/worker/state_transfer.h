@@ -9,7 +9,7 @@
 namespace paceline::lockstep {
 
 // Moves replicas between a worker and its coordinator, while the script does something else. It
-// also keeps the worker's backup (protocol::Spare).
+// also keeps the worker's backup (protocol::Backup).
 //
 // Invariants: (1) the script never gets a partial replica; (2) only the backup outlives a link.
 class StateTransfer {

@@ -15,7 +15,7 @@ TEST_F(StateTransferTest, OnlyTheBackupOutlivesALink) {
   receive(protocol::ReplicaOffer{.number = 2, .state_bytes = 4, .load_round = 1});
   input(core::PeerDown{kCoordinator});
   input(core::PeerUp{kCoordinator});
-  EXPECT_EQ(sent<protocol::Spare>().at(1).position->step, 5U);
+  EXPECT_EQ(sent<protocol::Backup>().at(1).position->step, 5U);
   receive(round(1, Mode::Alone));
   EXPECT_EQ(next(), Action::Train);
 }

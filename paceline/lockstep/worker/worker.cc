@@ -115,7 +115,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       [&](const protocol::Calibrate& order) {
         orders.idle = {Action::Calibrate, order.rule, {.tasks = order.tasks}};
       },
-      [&](const protocol::SitOut& order) {
+      [&](const protocol::Idle& order) {
         orders.idle = {Action::Idle, order.rule, {}};
       },
       [&](const protocol::EpochOver& over) { orders.over = over; },
@@ -128,7 +128,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       },
       [&](const protocol::FetchReplica& fetch) { transfer.take(fetch); },
       [&](const protocol::ChunksTaken& taken) { transfer.take(taken); },
-      [&](const protocol::DropSpare&) { transfer.drop_backup(); },
+      [&](const protocol::DropBackup&) { transfer.drop_backup(); },
       [&](const protocol::Decisions&) { link_.receive_decisions(payload); },
       [&](const protocol::SharedEvaluation&) { link_.receive_evaluation(payload); },
       [&](const protocol::Probe& probe) { link_.out().send(kCoordinator, probe, payload); },

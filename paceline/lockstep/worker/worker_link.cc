@@ -33,7 +33,7 @@ void WorkerLink::enroll(const protocol::Enroll& script, const std::optional<Repl
   out_.send(kCoordinator, script);
   for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
   if (decisions_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);
-  if (backup) out_.send(kCoordinator, protocol::Spare{backup->position});
+  if (backup) out_.send(kCoordinator, protocol::Backup{backup->position});
   if (leaving_) out_.send(kCoordinator, protocol::Goodbye{});
 }
 

@@ -38,7 +38,7 @@ std::string fields(const protocol::Report& it) { return cat(" next_step=", it.po
 std::string fields(const protocol::ReplicaOffer& it) {
   return cat(" next_step=", it.position.step);
 }
-std::string fields(const protocol::Projection& it) {
+std::string fields(const protocol::Sketch& it) {
   return cat(" audit=", it.audit, " task=", it.task);
 }
 

@@ -113,7 +113,7 @@ class Audit(NamedTuple):
 
 
 class SketchEntry(NamedTuple):
-    """The fields of `protocol::Projection::Entry`. None stands for a number that is not finite."""
+    """The fields of `protocol::Sketch::Entry`. None stands for a number that is not finite."""
 
     weight: float
     gradient: list[float | None]
@@ -122,7 +122,7 @@ class SketchEntry(NamedTuple):
 
 @dataclasses.dataclass
 class Sketch:
-    """The fields of `protocol::Projection`."""
+    """The fields of `protocol::Sketch`."""
 
     audit: int = 0
     task: int = 0

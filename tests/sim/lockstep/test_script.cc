@@ -205,13 +205,12 @@ Duration TestScript::begin_audit_passes() {
       continue;
     }
     const float rounded = audited_.second * (1 + program_.rounding * (dither > 0 ? 2 : 1 / size));
-    answers_.emplace_back(
-        protocol::Projection{.audit = audit.number,
-                             .task = index,
-                             .entries = {{size, {rounded / (differs ? size : 1)}}},
-                             .tolerance = 1e-4,
-                             .nanoseconds = nanoseconds,
-                             .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
+    answers_.emplace_back(protocol::Sketch{.audit = audit.number,
+                                           .task = index,
+                                           .entries = {{size, {rounded / (differs ? size : 1)}}},
+                                           .tolerance = 1e-4,
+                                           .nanoseconds = nanoseconds,
+                                           .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
   }
   return total;
 }

@@ -58,7 +58,7 @@ void Audits::take(const protocol::Finding& finding) {
   run_.progress.set_rule(rule);
 }
 
-void Audits::take(WorkerId worker, const protocol::Projection& sketch) {
+void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
   const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
   if (positions == 0) return;
   run_.step_times.observe(worker, positions, sketch);

@@ -26,7 +26,7 @@ class Audits {
 
   // ---- what the run learns
   void take(const protocol::Finding& finding);
-  void take(WorkerId worker, const protocol::Projection& sketch);
+  void take(WorkerId worker, const protocol::Sketch& sketch);
   void forget(WorkerId worker);  // It has left the run or the plan.
   void restart() { attempt_.reset(); }
   // Call it after each round and at each barrier. The caller must apply the findings.

@@ -61,7 +61,7 @@ std::optional<std::uint64_t> DryRuns::close(WorkerId worker, std::optional<std::
   return positions;
 }
 
-void DryRuns::take(WorkerId worker, const protocol::Projection& sketch) {
+void DryRuns::take(WorkerId worker, const protocol::Sketch& sketch) {
   close(worker, sketch.audit, sketch.task);
 }
 

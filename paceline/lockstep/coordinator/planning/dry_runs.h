@@ -29,7 +29,7 @@ class DryRuns {
   void calibrate(WorkerId member);
   void allow_calibration(WorkerId worker) { calibrated_.erase(worker); }  // once more
   void order(WorkerId member, protocol::Audit audit);
-  void take(WorkerId worker, const protocol::Projection& sketch);
+  void take(WorkerId worker, const protocol::Sketch& sketch);
   void take(WorkerId worker, const protocol::Calibrated& pass);
   void forget(WorkerId worker);
   // Frees the busy workers for training. Returns false if there are none.

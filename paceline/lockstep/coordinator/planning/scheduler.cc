@@ -536,7 +536,7 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
   const WorkerId main = run_.roster.main();
   if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_background())
-    run_.out.send(worker_node(main), protocol::SitOut{run_.progress.rule()});
+    run_.out.send(worker_node(main), protocol::Idle{run_.progress.rule()});
   const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
   if (std::ranges::any_of(plan_.shares, is_trusted)) return;
   if (!run_.machines.is_trusted(main)) return;  // The agent has warned when it named that worker.

@@ -43,7 +43,7 @@ class Scheduler {
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Probe& answer);
-  void take(WorkerId worker, const protocol::Projection& sketch) {
+  void take(WorkerId worker, const protocol::Sketch& sketch) {
     audits_.take(worker, sketch);
     dry_runs_.take(worker, sketch);
   }

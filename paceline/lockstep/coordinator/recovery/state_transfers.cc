@@ -55,7 +55,7 @@ void StateTransfers::take(WorkerId worker, const protocol::ChunksTaken& taken) {
   if (deliveries_.at(worker).is_done()) deliveries_.erase(worker);
 }
 
-void StateTransfers::take(WorkerId worker, const protocol::Spare& backup) {
+void StateTransfers::take(WorkerId worker, const protocol::Backup& backup) {
   backups_.erase(worker);
   if (backup.position) backups_[worker] = count_of(backup.position->trained);
   if (!backup.position && asked_ == worker) snapshots_.forget(worker);
@@ -141,7 +141,7 @@ void StateTransfers::invalidate(WorkerId worker) {
   if (!snapshots_.invalidate(worker)) return;
   for (const WorkerId keeper : run_.roster.present()) {
     if (backups_.erase(keeper) > 0 || is_sending(keeper))
-      run_.out.send(worker_node(keeper), protocol::DropSpare{});
+      run_.out.send(worker_node(keeper), protocol::DropBackup{});
   }
 }
 

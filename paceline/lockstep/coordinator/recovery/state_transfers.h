@@ -39,7 +39,7 @@ class StateTransfers {
   // Makes the worker load the replica as this round. Omits the weights if they are its base.
   void send(WorkerId worker, Replica replica, bool needs_optimizer, std::uint64_t round);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);
-  void take(WorkerId worker, const protocol::Spare& backup);
+  void take(WorkerId worker, const protocol::Backup& backup);
   void forget(WorkerId worker);  // Its link is gone.
   void renew();  // Call it while the plan trains, and the coordinator is not fetching.
   void recover(std::optional<WorkerId> keeper);  // Takes the result of find_backup().

@@ -14,8 +14,8 @@ class StateTransfersTest : public PartsTest {
 };
 
 TEST_F(StateTransfersTest, AsksForTheBestBackupOnlyOnce) {
-  transfers.take(kSecond, protocol::Spare{at_step(7).position});
-  transfers.take(kThird, protocol::Spare{at_step(6).position});
+  transfers.take(kSecond, protocol::Backup{at_step(7).position});
+  transfers.take(kThird, protocol::Backup{at_step(6).position});
   for (const WorkerId keeper : {kSecond, kThird}) {
     EXPECT_EQ(transfers.find_backup(60), keeper);
     transfers.recover(keeper);

@@ -110,8 +110,7 @@ void StepTimes::observe(WorkerId member, std::uint64_t positions,
 
 // An audit pass runs without torch.compile, and with hooks on its operators. So its time is
 // only an upper bound for a real pass.
-void StepTimes::observe(WorkerId member, std::uint64_t positions,
-                        const protocol::Projection& sketch) {
+void StepTimes::observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch) {
   if (sketch.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
   const Pass pass{static_cast<double>(positions),

@@ -35,7 +35,7 @@ class StepTimes {
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                Traffic traffic, std::uint64_t global_batch = 0);
   void observe(WorkerId member, std::uint64_t positions, const protocol::Calibrated& pass);
-  void observe(WorkerId member, std::uint64_t positions, const protocol::Projection& sketch);
+  void observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch);
   // Records the time from the end of a worker's epoch until its script has asked for the next one.
   void observe_epoch_end(WorkerId member, double seconds);
   // Returns the seconds by which the worker usually begins an epoch later than the main worker.

@@ -37,7 +37,7 @@ from paceline._step.window import Kind
 if TYPE_CHECKING:
     from torch.autograd.graph import Node
 
-_MAX_ENTRIES = 16  # The limit of `protocol::Projection`.
+_MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
 
 

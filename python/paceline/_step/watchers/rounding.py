@@ -17,7 +17,7 @@ _PERIOD = 4099  # Length of the dither's pattern. It is a prime, so that the row
 
 
 class Precision(NamedTuple):
-    """Two fields of `protocol::Projection`. The coarser of two precisions is the greater one."""
+    """Two fields of `protocol::Sketch`. The coarser of two precisions is the greater one."""
 
     roundoff: float
     tolerance: float
