@@ -91,16 +91,16 @@ class PushTracker {
 
   // Keeps a server's report that cannot be counted yet.
   using Reports = std::map<std::pair<PushId, std::uint32_t>, protocol::Held>;  // by push and server
-  void postpone(std::uint32_t server, const protocol::Held& held) {
-    if (postponed_.size() < kMaxReports) postponed_[{held.push, server}] = held;
+  void defer(std::uint32_t server, const protocol::Held& held) {
+    if (deferred_.size() < kMaxReports) deferred_[{held.push, server}] = held;
   }
-  Reports take_postponed() { return std::exchange(postponed_, {}); }
+  Reports take_deferred() { return std::exchange(deferred_, {}); }
 
  private:
   std::vector<std::vector<PendingPush>> pending_;  // by worker
   std::size_t size_ = 0;
   Orphans orphans_;
-  Reports postponed_;
+  Reports deferred_;
 };
 
 }  // namespace paceline::parameter_server

@@ -100,7 +100,7 @@ bool Recovery::do_servers_disagree() const {
 void Recovery::take(std::uint32_t server, const protocol::Held& held) {
   if (options_.history.term == 0) return;
   state_.pushes.orphans().note(held.push);
-  state_.pushes.postpone(server, held);
+  state_.pushes.defer(server, held);
 }
 
 const protocol::Register& Recovery::furthest_server() const {

@@ -66,7 +66,7 @@ void Training::start(const std::optional<core::Stop>& stop) {
     links_.joined(id);
     enter_policy(id);
   }
-  for (const auto& [key, held] : pushes_.take_postponed()) take(key.second, held);
+  for (const auto& [key, held] : pushes_.take_deferred()) take(key.second, held);
 }
 
 void Training::resize(std::uint32_t workers) {
@@ -354,7 +354,7 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
     return false;
   }
   if (leases_[id].is_in_flight) {
-    pushes_.postpone(server, held);
+    pushes_.defer(server, held);
     return false;
   }
   if (!push->hold(server, held.arrival)) return false;
