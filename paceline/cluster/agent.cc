@@ -14,6 +14,7 @@
 #include "paceline/cluster/requests.h"
 #include "paceline/cluster/servers.h"
 #include "paceline/cluster/workers.h"
+#include "paceline/core/clock.h"
 
 namespace paceline::cluster {
 namespace {
@@ -52,7 +53,8 @@ ClusterMap first_map(const Options& options, Offer first, std::string token,
 }
 
 // A step has two halves. First the input updates the state of the part that it concerns. Then all
-// parts act on their state, always in the same order.
+// parts act on their state, always in the same order. The parts get the time of a Clock. All times
+// that enter or leave the agent are real.
 class Agent::Impl {
  public:
   Impl(Options options, HostId self, ClusterMap map, Time now)
@@ -64,10 +66,12 @@ class Agent::Impl {
     turn_.wake = now;
   }
 
-  Outputs step(Time now, const Input& input);
+  Outputs step(Time real, const Input& input);
   Time next_tick() const {
-    return ending_.has_exited() ? Time::max() : std::min(turn_.wake, consensus_.next_tick());
+    if (ending_.has_exited()) return Time::max();
+    return clock_.to_real(std::min(turn_.wake, consensus_.next_tick()));
   }
+  const core::Clock& clock() const { return clock_; }
   Consensus& consensus() { return consensus_; }
   const MinorityWatch& minority() const { return minority_; }
 
@@ -112,6 +116,7 @@ class Agent::Impl {
   }
 
   Options options_;
+  core::Clock clock_{options_.election_timeout / 3};
   Turn turn_;
   Children children_{turn_};
   Parts parts_;
@@ -133,13 +138,15 @@ class Agent::Impl {
   bool has_led_ = false;
 };
 
-Outputs Agent::Impl::step(Time now, const Input& input) {
+Outputs Agent::Impl::step(Time real, const Input& input) {
   if (ending_.has_exited()) {
     if (const auto* asked = std::get_if<Asked>(&input)) requests_.add(*asked);
     requests_.refuse_all(run_is_over());
     return std::exchange(turn_.outputs, {});
   }
-  turn_.now = now;
+  const Duration freeze = clock_.advance(real);
+  if (freeze > Duration{}) consensus_.slept(turn_.now, freeze);
+  const Time now = turn_.now = clock_.from_real(real);
   turn_.wake = Time::max();
   std::visit([&](const auto& what) { on(what); }, input);
   if (now >= consensus_.next_tick()) consensus_.tick(now);
@@ -166,6 +173,7 @@ Outputs Agent::Impl::step(Time now, const Input& input) {
         },
         outgoing.message);
   }
+  clock_.expect_tick(next_tick());
   Outputs outputs = std::exchange(turn_.outputs, {});
   std::stable_partition(outputs.begin(), outputs.end(),
                         [](const Output& output) { return !std::holds_alternative<Exit>(output); });
@@ -350,7 +358,7 @@ bool Agent::Impl::plan() {
     return false;
   }
   const bool had_coordinator = children_.find(kCoordinator) != nullptr;
-  planner.match(shown_, consensus_.lease(), may_plan);
+  planner.match(shown_, clock_.to_real(consensus_.lease()), may_plan);
   if (had_coordinator || children_.find(kCoordinator) == nullptr) return false;
   plan_soon();  // The new coordinator has a deadline.
   return true;
@@ -364,10 +372,14 @@ Agent::~Agent() = default;
 
 Outputs Agent::step(Time now, const Input& input) { return impl_->step(now, input); }
 Time Agent::next_tick() const { return impl_->next_tick(); }
-void Agent::slept(Time now, Duration length) { impl_->consensus().slept(now, length); }
+void Agent::slept(Time now, Duration length) {
+  impl_->consensus().slept(impl_->clock().from_real(now), length);
+}
 const ClusterMap& Agent::map() const { return impl_->consensus().committed(); }
 const ClusterMap& Agent::latest_map() const { return impl_->consensus().latest(); }
-std::optional<HostId> Agent::leader(Time now) const { return impl_->consensus().leader(now); }
+std::optional<HostId> Agent::leader(Time now) const {
+  return impl_->consensus().leader(impl_->clock().from_real(now));
+}
 bool Agent::has_majority() const { return !impl_->minority().is_alone(); }
 const std::optional<Outage>& Agent::outage() const { return impl_->minority().outage(); }
 

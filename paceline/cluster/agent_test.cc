@@ -459,6 +459,23 @@ TEST(AgentTest, AHostWithoutAMajorityNamesTheSilentHostsAndGoesOnWhenTheyAnswer)
   EXPECT_THAT(rig.hosts[1].screen, HasSubstr("this machine trains on"));
 }
 
+TEST(AgentTest, AFrozenLeaderLosesItsLeaseAndBlamesNobody) {
+  Rig rig = training(3);
+  const Rig::Process* const coordinator = rig.find(0, kCoordinator);
+  const auto lease = [&] { return told<core::LeaseRenewed>(coordinator).back().until; };
+  rig.hosts[0].side = 1;
+  rig.now += 60s;
+  for (const HostId id : {0U, 1U, 2U}) rig.give(id, Tick{});
+  rig.run(500ms);
+  EXPECT_LT(lease(), rig.now - 50s);
+  rig.hosts[0].side = 0;
+  rig.run(1s);
+  EXPECT_GT(lease(), rig.now);
+  EXPECT_LT(lease(), rig.now + kScript.election_timeout);
+  EXPECT_EQ(rig.map(0).leader, 0U);
+  for (const Host& host : rig.map(0).hosts) EXPECT_EQ(host.presence, Presence::Active);
+}
+
 TEST(AgentTest, TheOverruledOneOfTwoHostsStartsItsScriptsAgain) {
   Rig rig = training(2);
   const ChildId script = rig.find(1, worker(2))->spawn.child;

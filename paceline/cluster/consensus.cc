@@ -76,24 +76,17 @@ void Consensus::send(HostId to, What message) {
 
 // ---- time ----
 
-// A long gap between two calls means that this process was frozen, for example by SIGSTOP. Messages
-// from the other hosts may still be unread, so the gap does not count as their silence.
-void Consensus::wake(Time now) {
-  const Duration gap = now - std::exchange(now_, now);
-  if (gap < options_.election_timeout / 2 || latest_.hosts.size() == 1) return;
-  for (auto& [id, peer] : peers_) peer.heard += gap;
-  election_ += gap;
-}
-
-// The other hosts' clocks have run on while this machine was suspended, and they may elect a new
-// leader. So the lease must shrink by that time. All other deadlines are local, and may ignore it.
+// The other hosts' clocks have run on while this one stood still, and they may elect a new leader.
+// So the lease must shrink by that time, and the others should hear of this host at once. All other
+// deadlines are local, and may ignore that time.
 void Consensus::slept(Time now, Duration length) {
   slept_at_ = now;
+  heartbeat_ = std::min(heartbeat_, now);
   if (now < lease_ && lease_ != Time::max()) lease_ -= length;
 }
 
 void Consensus::tick(Time now) {
-  wake(now);
+  now_ = now;
   if (is_leader()) advance();
   if (may_propose() && has_better_leader()) {
     step_down();
@@ -151,7 +144,7 @@ Duration Consensus::wait_for_turn() const {
 }
 
 void Consensus::hear(Time now, HostId from) {
-  wake(now);
+  now_ = now;
   const auto peer = peers_.find(from);
   if (peer == peers_.end()) return;
   peer->second.heard = now;
@@ -223,7 +216,7 @@ bool Consensus::is_bound_to_other_than(HostId host) const {
 }
 
 void Consensus::receive(Time now, HostId from, const ConsensusMessage& message) {
-  wake(now);
+  now_ = now;
   if (!peers_.contains(from)) return;
   // For a leader only an answer shows that a link works in both directions.
   if (!is_leader()) peers_[from].heard = now;
@@ -318,7 +311,7 @@ void Consensus::lead() {
 }
 
 void Consensus::resign(Time now) {
-  wake(now);
+  now_ = now;
   has_resigned_ = true;
   step_down();
 }
@@ -451,7 +444,7 @@ void Consensus::commit() {
 // ---- leading ----
 
 void Consensus::propose(Time now, ClusterMap map) {
-  wake(now);
+  now_ = now;
   PACELINE_CHECK(may_propose(), "a leader proposes one map at a time");
   for (const Host& host : latest_.hosts) {
     const Host* const next = map.find(host.id);

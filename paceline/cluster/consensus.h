@@ -64,7 +64,7 @@ class Consensus {
   void propose(Time now, ClusterMap map);
   // This host stops leading, and is never a candidate again. Its coordinator must have ended.
   void resign(Time now);
-  // The machine has just been suspended for this time, which `now` omits.
+  // This host has just been suspended or frozen for this time, which `now` omits.
   void slept(Time now, Duration length);
   void set_progress(std::uint64_t samples) { progress_ = samples; }
 
@@ -114,7 +114,6 @@ class Consensus {
   bool is_bound_to_other_than(HostId host) const;
   bool yields_to(HostId rival, const Append& append);
   void overrule(HostId rival, std::uint64_t term);
-  void wake(Time now);
   void seek_leader();
   void campaign(State state);
   void ask_for_votes();

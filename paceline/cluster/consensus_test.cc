@@ -8,6 +8,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/messages.h"
+#include "paceline/core/clock.h"
 
 namespace paceline::cluster::consensus_test {
 namespace {
@@ -53,7 +54,7 @@ class Hosts {
   std::set<HostId> leased() const {
     std::set<HostId> ids;
     for (const auto& [id, host] : all_) {
-      if (host.is_leader() && host.lease() > now_) ids.insert(id);
+      if (host.is_leader() && host.lease() > time_of(id)) ids.insert(id);
     }
     return ids;
   }
@@ -74,17 +75,26 @@ class Hosts {
     ConsensusOptions options = kOptions;
     options.seed = seed_;
     all_.try_emplace(id, id, std::move(map), options, now_);
+    clocks_.try_emplace(id, kOptions.election_timeout / 3);
   }
+
+  Time time_of(HostId id) const { return clocks_.at(id).from_real(now_); }
 
   void step() {
     now_ += kStep;
+    for (auto& [id, host] : all_) {
+      if (paused.contains(id)) continue;
+      const Duration freeze = clocks_.at(id).advance(now_);
+      if (freeze > 0s) host.slept(time_of(id), freeze);
+      clocks_.at(id).expect_tick(now_);
+    }
     for (auto it = packets_.begin(); it != packets_.end() && it->first <= now_;) {
       const Packet packet = packets_.extract(it++).mapped();
       if (all_.contains(packet.to) && !paused.contains(packet.to)) deliver(packet);
     }
     for (auto& [id, host] : all_) {
       if (paused.contains(id)) continue;
-      if (now_ >= host.next_tick()) host.tick(now_);
+      if (time_of(id) >= host.next_tick()) host.tick(time_of(id));
       if (host.may_propose()) plan(id, host);
       if (host.take_overruled()) overruled.insert(id);
       for (const auto& [to, message] : host.take_messages()) {
@@ -104,7 +114,7 @@ class Hosts {
     std::visit(
         [&]<typename T>(const T& each) {
           if constexpr (std::is_constructible_v<ConsensusMessage, T>) {
-            all_.at(packet.to).receive(now_, packet.from, each);
+            all_.at(packet.to).receive(time_of(packet.to), packet.from, each);
           }
         },
         *message);
@@ -116,12 +126,12 @@ class Hosts {
     if (joins_) map.hosts.push_back(*joins_);
     map.next_host = map.hosts.back().id + 1;
     for (Host& each : map.hosts) {
-      const bool is_silent = host.silence(now_, each.id) >= kOptions.lost_after;
+      const bool is_silent = host.silence(time_of(id), each.id) >= kOptions.lost_after;
       each.presence = is_silent ? Presence::Lost : Presence::Active;
     }
     if (std::exchange(map.leader, id) != id) ++map.coordinator;
     if (rng_.chance(1, 40)) map.token += static_cast<char>('a' + map.stamp.term % 26);
-    if (map != host.committed()) host.propose(now_, std::move(map));
+    if (map != host.committed()) host.propose(time_of(id), std::move(map));
   }
 
   void check(const ClusterMap& map) {
@@ -137,6 +147,7 @@ class Hosts {
     }
   }
 
+  std::map<HostId, core::Clock> clocks_;
   Rng rng_;
   std::uint64_t seed_;
   Time now_{};

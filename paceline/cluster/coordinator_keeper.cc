@@ -101,8 +101,8 @@ void CoordinatorKeeper::inform(const ClusterMap& map, Time lease) {
   }
 }
 
-// Kills a coordinator that has been silent for too long. The agent itself may have been frozen,
-// with the coordinator's events still unread. So it checks again a second later before it kills.
+// Kills a coordinator that has been silent for too long. Its newest events may still be unread,
+// so the agent checks again a second later before it kills.
 void CoordinatorKeeper::end_if_frozen(const Child& child) {
   constexpr Duration kSecondLook = std::chrono::seconds(1);
   Turn& turn = parts_.turn;
@@ -110,7 +110,7 @@ void CoordinatorKeeper::end_if_frozen(const Child& child) {
     return suspected_.reset();
   }
   if (suspected_ == Time::max()) return;  // It is killed already.
-  if (!suspected_ || turn.now > *suspected_ + kSecondLook + core::kFrozen) suspected_ = turn.now;
+  if (!suspected_) suspected_ = turn.now;
   if (!turn.has_come(*suspected_ + kSecondLook)) return;
   suspected_ = Time::max();
   turn.notify("the coordinator no longer responds");

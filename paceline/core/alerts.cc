@@ -23,7 +23,7 @@ void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, 
                  std::string fix) {
   if (stats.alerts.size() == kMaxAlerts) stats.alerts.erase(stats.alerts.begin() + kMaxAlerts / 2);
   const bool has_begun = stats.training || stats.started != Time{};  // under any coordinator
-  const Time at = has_begun ? out.now() - stats.started : Time{};
+  const Time at = has_begun ? out.real_time() - stats.started : Time{};
   stats.alerts.push_back({kind, worker, std::move(text), at, std::move(fix)});
   const std::string warning = text_with_fix(stats.alerts.back());
   out.log(Level::Warning, warning);

@@ -23,7 +23,7 @@ std::optional<Failure> HangDetector::take(WorkerId worker,
   using Kind = protocol::ScriptActivity::Kind;
   const Time now = out_.now();
   Watched& its = watched_[worker];
-  if (!its.heard || now - *its.heard > kFrozen) its.heard_since = now;
+  if (!its.heard || now - *its.heard > kMaxHeartbeatGap) its.heard_since = now;
   its.heard = now;
   its.is_waiting = activity.kind == Kind::Waiting;
   longest_load_ = std::max(longest_load_, duration_of(activity.longest_load_nanoseconds));
@@ -90,7 +90,7 @@ HangDetector::Diagnosis HangDetector::judge_own_code(WorkerId worker, Duration l
     return each.second.is_waiting && state != WorkerStats::State::Out &&
            state != WorkerStats::State::Idle;
   });
-  const bool blocks_others = others_wait && out_.now() - stats_.last_applied > limit;
+  const bool blocks_others = others_wait && out_.real_time() - stats_.last_applied > limit;
   const bool is_late = stats_.workers[worker.value].state == WorkerStats::State::Late;
   if (!blocks_others && !is_late) return Diagnosis::Healthy;
   if (idle > limit) return Diagnosis::Hung;

@@ -21,7 +21,7 @@ namespace paceline::core {
 //
 // A load may always take ten times as long as the run's slowest one, or as long as twenty steps.
 //
-// Invariant: time without heartbeats counts as no hang, because a process may have been frozen.
+// Invariant: time without heartbeats counts as no hang, because the worker may have been frozen.
 class HangDetector {
  public:
   // With a `timeout` of 0 it finds nothing. The references must outlive the object.

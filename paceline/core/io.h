@@ -59,9 +59,13 @@ struct PeerDown {
 };
 inline constexpr Duration kLinkTimeout = std::chrono::seconds(15);
 
-// Gap between two ticks which shows that this process itself was frozen (SIGSTOP, a laptop's lid).
-// It has yet to read what the others sent meanwhile, so it must not count them as silent.
-inline constexpr Duration kFrozen = std::chrono::seconds(3);
+// Silence after which a peer counts as stalled, because it has missed several heartbeats.
+inline constexpr Duration kMaxHeartbeatGap = std::chrono::seconds(3);
+
+// This process was frozen since the role's last step. The role's time leaves that out (clock.h).
+struct Resumed {
+  Duration freeze{};
+};
 
 enum class TimerId : std::uint8_t { Tick, StepFloor, Wake };
 inline constexpr std::size_t kTimers = 3;
@@ -133,8 +137,7 @@ struct MachinesChanged {
   std::vector<Machine> machines;
 };
 
-// The coordinator may act until this time. After that another host may lead (core/leased.h).
-// The coordinator itself gets this input only if it was frozen since its last step.
+// The coordinator may act until this real time. After that another host may lead (core/leased.h).
 struct LeaseRenewed {
   Time until{};
 };
@@ -161,7 +164,7 @@ struct StopRequested {
 
 using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
                            Measured, ProcessDied, StopRequested, MoreComputed, FromScript, Saved,
-                           SaveNow, MachinesChanged, LeaseRenewed, MainChanged>;
+                           SaveNow, MachinesChanged, LeaseRenewed, MainChanged, Resumed>;
 
 // ---- outputs ----
 
@@ -181,7 +184,7 @@ struct Disconnect {
   NodeId node;
 };
 
-// Each id has one timer, so setting it again moves it.
+// Each id has one timer, so setting it again moves it. After a freeze it may fire early.
 struct SetTimer {
   TimerId id;
   Time at{};

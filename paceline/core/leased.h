@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/core/clock.h"
 #include "paceline/core/io.h"
 
 // A leader that is cut off does not learn that the other hosts have elected a new one. Its
@@ -39,7 +40,8 @@ class Backlog {
 };
 
 // Lets a coordinator act only under a lease (ADR 18). Past the lease another host may lead, so the
-// coordinator is frozen until LeaseRenewed. It then gets the inputs that have waited.
+// coordinator is frozen until LeaseRenewed. It then gets the inputs that have waited. `now` and
+// the lease are real times. The coordinator gets the time of a Clock, which leaves out that wait.
 //
 // Invariant: the coordinator makes no step at or after the end of its lease. The only output past
 // the lease is a Stop, when too much has waited. The agent then starts a new coordinator.
@@ -55,7 +57,7 @@ class Leased {
     if (has_given_up_) return {};
     const auto* renewed = std::get_if<LeaseRenewed>(&input);
     if (renewed != nullptr) return renew(now, *renewed);
-    if (!is_frozen(now)) return inner_.step(now, input);
+    if (!is_frozen(now)) return clock_.step(inner_, now, input);
     if (backlog_.add(input)) return {};
     has_given_up_ = true;
     return {Stop{.exit_code = ExitCode::Failed,
@@ -66,6 +68,7 @@ class Leased {
   // The end of a lease includes all time for which the machine was suspended, and `now` omits it.
   void set_time_slept(Duration total) { slept_ = std::max(slept_.value_or(total), total); }
   bool is_frozen(Time now) const { return now + slept_.value_or(Duration{}) >= until_; }
+  const Clock& clock() const { return clock_; }
   Inner& inner() { return inner_; }
   const Inner& inner() const { return inner_; }
 
@@ -74,11 +77,10 @@ class Leased {
     const bool was_frozen = is_frozen(now);
     until_ = renewed.until;
     if (!was_frozen || is_frozen(now)) return {};
-    Outputs outputs =
-        inner_.step(now, renewed);  // Its deadlines move by the time that it has lost.
+    Outputs outputs;
     for (const Input& input : backlog_.take()) {
       if (const auto* up = std::get_if<PeerUp>(&input)) drop_sends(outputs, up->node);
-      for (Output& output : inner_.step(now, input)) outputs.push_back(std::move(output));
+      for (Output& output : clock_.step(inner_, now, input)) outputs.push_back(std::move(output));
     }
     return outputs;
   }
@@ -96,6 +98,7 @@ class Leased {
   }
 
   Inner inner_;
+  Clock clock_;
   Time until_;
   std::optional<Duration> slept_;  // It never falls, so only a renewal ends a freeze.
   Backlog backlog_;

@@ -18,6 +18,10 @@ class Outbox {
     outputs_ = &outputs;
   }
   Time now() const { return now_; }
+  // Deadlines use now(), which leaves out freezes. Statistics use the real time, so a role that has
+  // some passes on each Resumed.
+  Time real_time() const { return now_ + frozen_; }
+  void take(const Resumed& resumed) { frozen_ += resumed.freeze; }
 
   template <typename Effect>
   void emit(Effect&& effect) {
@@ -32,6 +36,7 @@ class Outbox {
 
  private:
   Time now_{};
+  Duration frozen_{};
   Outputs* outputs_ = nullptr;
 };
 

@@ -12,7 +12,7 @@ constexpr Duration kRepeatQuorumNotice = std::chrono::minutes(1);
 
 }  // namespace
 
-void Quorum::postpone(Duration time) {
+void Quorum::extend(Duration time) {
   if (empty_since_) *empty_since_ += time;
   if (since_) *since_ += time;
 }

@@ -30,7 +30,7 @@ class Quorum {
 
   void ended(WorkerId worker) { ended_.insert(worker); }  // Its process does not come back.
   void expect(WorkerId worker) { ended_.erase(worker); }  // A new host has its rank.
-  void postpone(Duration time);                           // The coordinator was frozen for `time`.
+  void extend(Duration time);                             // Gives the machines more time.
 
   // Call it while no machine has a worker. Returns why the run must end, once the wait is too long.
   std::optional<Stop> await_workers(Outbox& out);

@@ -154,6 +154,7 @@ struct Reporting {
   Compression shown_compression = coordinator.stats().bytes.compression;
 
   core::Outputs step(Time now, const core::Input& input) {
+    observer.on_freeze(now, leased.clock().freeze_until(now));
     if (!observer.on_input(now, input, coordinator.stats())) return {};
     const auto before = urgent_facts(coordinator.stats());
     leased.set_time_slept(os::time_slept());
@@ -214,7 +215,9 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   monitoring::Observer observer(observer_options(process));
   FrameOutbox frames;
   const auto make_frame = [&] {
-    frames.add(observer.frame(process.now(), coordinator.stats(), process.names().of_workers));
+    const Time now = process.now();
+    observer.on_freeze(now, leased.clock().freeze_until(now));
+    frames.add(observer.frame(now, coordinator.stats(), process.names().of_workers));
     for (std::string& line : observer.take_lines()) {
       recorder.add(core::Record{core::Record::File::Metrics, std::move(line)});
     }
@@ -331,7 +334,7 @@ Result<int> serve(RunProcess& process) {
                                    .codes = &parameter_server::coded::library(),
                                    .generation = process.job().generation},
                                   process.pool());
-  return process.end(process.run(server));
+  return process.end(process.run_on_clock(server));
 }
 
 Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
@@ -364,7 +367,7 @@ Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
        .step_floor = store::step_floor(process.config(), {process.job().local})},
       process.pool());
   Watched watched{worker, embedded};
-  const core::Stop stop = process.run(watched);
+  const core::Stop stop = process.run_on_clock(watched);
   if (embedded != nullptr) embedded->on_end(stop);
   return process.end(stop);
 }

@@ -8,6 +8,7 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/base/result.h"
+#include "paceline/core/clock.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/net/event_loop.h"
 #include "paceline/net/pool.h"
@@ -107,6 +108,12 @@ class RunProcess {
   template <typename Role>
   core::Stop run(Role& role) {
     return drive([&role](Time now, const core::Input& input) { return role.step(now, input); });
+  }
+  // Like run(), but the role's time leaves out the freezes of this process.
+  template <typename Role>
+  core::Stop run_on_clock(Role& role) {
+    core::Clock clock;
+    return drive([&](Time now, const core::Input& input) { return clock.step(role, now, input); });
   }
   // Tells the agent how the role has ended, and returns the exit code.
   int end(const core::Stop& stop);

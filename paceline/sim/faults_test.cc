@@ -130,6 +130,7 @@ TEST_P(Faults, WhoeverWasFrozenItselfDoesNotTakeTheOthersForDead) {
       {.kind = Kind::Pause, .node = kCoordinator, .at = milliseconds(700), .length = seconds(25)}};
   const SimResult result = run_well(scenario);
   EXPECT_TRUE(result.stats.failures.empty());
+  EXPECT_GT(result.stats.last_applied - result.stats.started, seconds(25)) << "users see real time";
 
   scenario.run.samples = 24'000;
   scenario.faults = {

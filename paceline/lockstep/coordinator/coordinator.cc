@@ -65,10 +65,9 @@ core::Outputs Coordinator::step(Time now, const core::Input& input) {
   core::Outputs outputs;
   run_.out.begin(now, outputs);
   if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
-  // After a freeze, the queued inputs follow LeaseRenewed. The run decides nothing before them.
-  if (!is_finished_ && !std::holds_alternative<core::LeaseRenewed>(input)) advance();
-  stepped_ = now;
-  run_.metrics.set_time(now);
+  // After a freeze, the queued inputs follow Resumed. The run decides nothing before them.
+  if (!is_finished_ && !std::holds_alternative<core::Resumed>(input)) advance();
+  run_.metrics.set_time(run_.out.real_time());
   // Send the Commits last. A Commit wakes a script, which may take the CPU core from this process,
   // and would delay the Assign of the next round. The order stays if there is an Abandon, which
   // must not overtake a Commit.
@@ -285,11 +284,8 @@ void Coordinator::on(const core::MachinesChanged& changed) {
 
 // ---- time ----
 
-// The coordinator was frozen since its last step. No wait counts that time.
-void Coordinator::on(const core::LeaseRenewed&) {
-  const Duration frozen = run_.out.now() - stepped_;
-  startup_.postpone(frozen);
-  if (shutdown_) shutdown_->postpone(frozen);
+void Coordinator::on(const core::Resumed& resumed) {
+  run_.out.take(resumed);
   run_.links.repeat_probes();
 }
 

@@ -37,7 +37,7 @@ class Coordinator {
   void on(const core::StopRequested& request);
   void on(const core::Saved& saved);
   void on(const core::SaveNow&);
-  void on(const core::LeaseRenewed&);
+  void on(const core::Resumed& resumed);
   template <typename Other>
   void on(const Other&) {}
 
@@ -72,7 +72,6 @@ class Coordinator {
   std::optional<Shutdown> shutdown_;
   std::map<WorkerId, Member> early_;  // Workers that enrolled before `script_` was known.
   Payload decisions_;                 // Payload of the last protocol::Decisions.
-  Time stepped_{};
   Time recorded_{};
   bool is_finished_ = false;
 };

@@ -23,7 +23,6 @@ class Shutdown {
   bool needs_result() const { return reason_.exit_code == ExitCode::Ok && !is_saving_; }
 
   void overrule(const core::Stop& reason);  // Another reason replaces only an Ok.
-  void postpone(Duration frozen) { since_ += frozen; }
   void restart_clock() { since_ = run_.out.now(); }
   // These return how the run ends, or null while it must go on.
   std::optional<core::Stop> advance(Training& training);

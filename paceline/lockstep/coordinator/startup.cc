@@ -34,11 +34,6 @@ void Startup::begin() {
   reminder_ = core::Reminder(began_, core::kUsualStart);
 }
 
-void Startup::postpone(Duration frozen) {
-  began_ += frozen;
-  quorum_.postpone(frozen);
-}
-
 bool Startup::is_early(WorkerId worker) const {
   const auto begins = [&](WorkerId id) { return run_.machines.begins_the_run(id); };
   if (begins(worker)) return false;

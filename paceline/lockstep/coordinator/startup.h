@@ -10,8 +10,6 @@ namespace paceline::lockstep {
 // Decides when the first workers are there. A run that began with the first worker would soon need
 // a state transfer for each other one. After a takeover it could even go on from an old replica,
 // while the best one is still connecting. So it waits, with a deadline.
-//
-// Invariant: time in which the coordinator was frozen counts for no deadline.
 class Startup {
  public:
   explicit Startup(const RunState& run);
@@ -23,7 +21,6 @@ class Startup {
   core::Quorum& quorum() { return quorum_; }
 
   void begin();
-  void postpone(Duration frozen);
   // Returns why the run must end, if too few workers have come in time.
   std::optional<core::Stop> advance(bool has_script, bool is_ending);
 

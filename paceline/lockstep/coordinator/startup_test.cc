@@ -8,11 +8,10 @@ using namespace core::testing;
 
 using StartupTest = PartsTest;
 
-TEST_F(StartupTest, FrozenTimeCountsForNoDeadline) {
+TEST_F(StartupTest, EndsAfterItsTimeout) {
   Startup startup(run);
   startup.begin();
-  wait(run.options.timeouts.start);
-  startup.postpone(seconds(1));
+  wait(run.options.timeouts.start - seconds(1));
   EXPECT_FALSE(startup.advance(false, false));
   wait(seconds(1));
   EXPECT_TRUE(startup.advance(false, false));

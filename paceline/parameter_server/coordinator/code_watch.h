@@ -27,7 +27,6 @@ class CodeWatch {
 
   // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
   std::optional<core::Stop> tick(bool expects_push, Version version);
-  void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen for `time`.
   // Takes the ranks of a worker's sketches, and warns once if they save almost nothing.
   void take_ranks(const std::vector<std::uint32_t>& ranks);
 

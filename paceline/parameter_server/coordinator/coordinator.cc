@@ -44,13 +44,17 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
 
 core::Outputs Coordinator::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
+  if (const auto* resumed = std::get_if<core::Resumed>(&input)) {
+    out_.take(*resumed);
+    return outputs;
+  }
   if (moves_since_) {
     advance_move(input);
   } else {
     if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
     if (!moves_since_) advance();
   }
-  metrics_.stats().now = now;
+  metrics_.stats().now = out_.real_time();
   if (const Ledger* const ledger = training_ ? &training_->ledger() : nullptr)
     metrics_.stats().samples.leased = ledger->in_units(ledger->leased_count());
   return outputs;
@@ -388,18 +392,6 @@ void Coordinator::lose_server(const std::string& why, core::Successor successor)
 
 // ---- time ----
 
-// The coordinator was frozen since its last step. No wait counts that time, because the coordinator
-// could hear nobody, and would now give up on healthy processes.
-void Coordinator::on(const core::LeaseRenewed&) {
-  const Duration lost = out_.now() - stats().now;
-  roster_.forgive_silence(out_.now());
-  if (startup_) startup_->postpone(lost);
-  if (training_) training_->postpone(lost);
-  if (code_watch_) code_watch_->postpone(lost);
-  partitions_.postpone(lost);
-  if (shutdown_) shutdown_->postpone(lost);
-}
-
 void Coordinator::on(const core::TimerFired& fired) {
   if (fired.id == core::TimerId::Tick) tick();
   if (fired.id == core::TimerId::Wake && training_) training_->take_over_from_late_workers();
@@ -448,7 +440,7 @@ void Coordinator::tick() {
 // The scripts cannot join before they know the set, so their time to start begins after this wait.
 void Coordinator::await_data_set() {
   if (const std::optional<core::Stop> stop = data_set_.tick()) return end(*stop);
-  if (startup_ && data_set_.is_waiting()) startup_->postpone(kCoordinatorTick);
+  if (startup_ && data_set_.is_waiting()) startup_->extend(kCoordinatorTick);
 }
 
 // The next coordinator does not know the strikes. It would wait for a banned main worker again, and

@@ -63,7 +63,6 @@ class Coordinator {
   void on(const core::StopRequested& request);
   void on(const core::Saved& saved);
   void on(const core::SaveNow&);
-  void on(const core::LeaseRenewed&);
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
 

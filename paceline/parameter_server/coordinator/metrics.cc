@@ -65,7 +65,7 @@ void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
   stats_.phase = core::Phase::Training;
   stats_.training = true;
   if (options_.history.term == 0 || stats_.last_applied == Time{}) {
-    stats_.started = stats_.last_applied = out_.now();
+    stats_.started = stats_.last_applied = out_.real_time();
     stats_.samples.before = ledger.applied_units();
   }
   recorded_ = out_.now();
@@ -133,14 +133,14 @@ void Metrics::stepped(WorkerId id, const protocol::Progress& progress,
 void Metrics::pushed(WorkerId id) {
   ++stats_.workers[id.value].steps;
   stats_.workers[id.value].state = core::WorkerStats::State::Waiting;
-  waits_since_[id.value] = out_.now();
+  waits_since_[id.value] = out_.real_time();
 }
 
 void Metrics::released(WorkerId id) {
   core::WorkerStats& worker = stats_.workers[id.value];
   worker.state = core::WorkerStats::State::Computing;
   if (const auto since = std::exchange(waits_since_[id.value], std::nullopt)) {
-    worker.waited += out_.now() - *since;
+    worker.waited += out_.real_time() - *since;
   }
 }
 
@@ -157,9 +157,9 @@ void Metrics::begin_stall(WorkerId id) {
   core::WorkerStats& worker = stats_.workers[id.value];
   worker.state = core::WorkerStats::State::Late;
   ++worker.late.stalls;
-  worker.late.cost += out_.now() - since;
+  worker.late.cost += out_.real_time() - since;
   ++stats_.pushes.cancelled;
-  late_since_[id] = out_.now();
+  late_since_[id] = out_.real_time();
 }
 
 void Metrics::end_stall(WorkerId id) {
@@ -167,7 +167,7 @@ void Metrics::end_stall(WorkerId id) {
   if (!stall) return;
   core::WorkerStats& worker = stats_.workers[id.value];
   worker.state = core::WorkerStats::State::Waiting;
-  worker.late.away += out_.now() - stall.mapped();
+  worker.late.away += out_.real_time() - stall.mapped();
 }
 
 void Metrics::drained(WorkerId id) {
@@ -198,7 +198,7 @@ void Metrics::policy_sees(const sync::Event& event) {
 
 void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& settlement,
                       Version version) {
-  stats_.last_applied = out_.now();
+  stats_.last_applied = out_.real_time();
   stats_.pushes.applied += pushes.size();
   for (const PendingPush& push : pushes) {
     ++stats_.pushes.staleness[version - push.version];
@@ -226,7 +226,7 @@ void Metrics::differs(const core::Difference& reason) {
 
 void Metrics::contributed(WorkerId id, bool is_supplied) {
   core::WorkerStats& worker = stats_.workers[id.value];
-  worker.applied.until = out_.now();
+  worker.applied.until = out_.real_time();
   if (is_supplied || worker.supplied.pushes == 0) worker.supplied = worker.applied;
 }
 

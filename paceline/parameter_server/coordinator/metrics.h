@@ -27,7 +27,7 @@ class Metrics {
   core::RunStats stats_at(Time now) const;  // Includes the waits that are still open.
   Time since_start() const {
     const bool has_begun = stats_.training || stats_.pushes.applied > 0;
-    return has_begun ? out_.now() - stats_.started : Time{};
+    return has_begun ? out_.real_time() - stats_.started : Time{};
   }
 
   // The run stands here before training, or after an update.

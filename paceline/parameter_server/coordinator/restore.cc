@@ -11,10 +11,7 @@
 namespace paceline::parameter_server {
 
 Restore::Restore(Parts parts)
-    : parts_(parts),
-      model_(parts.options.history.resume),
-      waits_since_(parts.out.now()),
-      advanced_(parts.out.now()) {
+    : parts_(parts), model_(parts.options.history.resume), waits_since_(parts.out.now()) {
   for (const WorkerId worker : parts_.machines.present_workers()) {
     if (parts_.machines.is_trusted(worker)) awaited_.insert(worker);
   }
@@ -84,7 +81,6 @@ bool Restore::awaits_checkpoint(std::uint64_t weights) {
 
 void Restore::give_up_if_late() {
   const Time now = parts_.out.now();
-  if (now - std::exchange(advanced_, now) > core::kFrozen) waits_since_ = now;
   const Duration timeout = parts_.options.timeouts.silence;
   // A script that has not joined by now is still starting, and has no weights.
   if (now - waits_since_ > timeout) awaited_.clear();

@@ -73,7 +73,6 @@ class Restore {
   std::map<WorkerId, protocol::Join> offers_;  // Each has Join::cached.
   std::optional<Fetch> fetch_;
   Time waits_since_;
-  Time advanced_;  // Time of the last advance().
 };
 
 }  // namespace paceline::parameter_server

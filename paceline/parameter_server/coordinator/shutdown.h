@@ -33,7 +33,6 @@ class Shutdown {
   void request(const core::Stop& stop);
   void evaluator_joined();
   void evaluator_left();
-  void postpone(Duration time) { since_ += time; }  // The coordinator was frozen for `time`.
 
   // Call it after each input. Null: the run has not ended yet.
   std::optional<core::Stop> outcome();

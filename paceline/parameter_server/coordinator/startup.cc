@@ -46,12 +46,13 @@ Startup::Startup(Parts parts)
 void Startup::start() {
   waits_since_ = out_.now();
   reminder_ = core::Reminder(out_.now(), core::kUsualStart);
-  if (options_.history.term == 0 || !options_.history.before) metrics_.stats().started = out_.now();
+  if (options_.history.term == 0 || !options_.history.before)
+    metrics_.stats().started = out_.real_time();
 }
 
-void Startup::postpone(Duration time) {
+void Startup::extend(Duration time) {
   waits_since_ += time;
-  quorum_.postpone(time);
+  quorum_.extend(time);
 }
 
 // A worker of this host defines the model, so that a stranger cannot shut out the

@@ -43,7 +43,7 @@ class Startup {
   Status check_initial_model(const protocol::Join& join) const;
   bool awaits_partitions() const { return awaits_partitions_; }  // It waits for nothing else.
   void machines_changed(const core::Machines::Change& change);
-  void postpone(Duration time);  // The coordinator was frozen for `time`.
+  void extend(Duration time);  // Gives the workers more time to start.
 
   // Returns a reason to stop if the servers of an earlier coordinator are of no use.
   std::optional<core::Stop> take(std::uint32_t server, const protocol::Register& message);

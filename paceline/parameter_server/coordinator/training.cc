@@ -215,7 +215,7 @@ void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::De
 // run out would seem to have free samples.
 void Training::note_contributions(const sync::Decision& decision) {
   const bool is_supplied = ledger_.has_free();
-  if (is_supplied && !decision.apply.empty()) metrics_.stats().supplied_until = out_.now();
+  if (is_supplied && !decision.apply.empty()) metrics_.stats().supplied_until = out_.real_time();
   for (const sync::Apply& update : decision.apply) {
     for (const PushId& push : update.pushes) metrics_.contributed(push.worker, is_supplied);
   }
@@ -403,11 +403,6 @@ void Training::note_empty(const PushId& push) {
            norms_.has_grown() ? cat(". Training has diverged. ", norms_.remedy()) : "")});
 }
 
-void Training::postpone(Duration time) {
-  last_ready_at_ += time;
-  for (auto& [worker, since] : leaving_) since += time;
-}
-
 // ---- what the workers report ----
 
 void Training::take(WorkerId id, const protocol::Ask& ask) {
@@ -461,7 +456,6 @@ void Training::enter_policy(WorkerId id) {
 // probably validate too, and cancelling their steps would not end that wait.
 void Training::take_over_from_late_workers() {
   if (ending_ || !options_.takes_over || !strategy_.policy().allows_takeovers()) return;
-  deadlines_.tick(out_.now());
   if (slots_.count(SlotState::Waiting) + slots_.count(SlotState::Drained) == 0) return;
   if (const auto next = deadlines_.next_after(out_.now()))
     out_.emit(core::SetTimer{core::TimerId::Wake, *next});

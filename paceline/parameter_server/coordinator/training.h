@@ -79,9 +79,8 @@ class Training {
   void tick(ExitCode failure);
   void take_over_from_late_workers();  // Call it when the timer Wake fires.
 
-  void postpone(Duration time);  // The coordinator was frozen for `time`.
-  void checkpoint();             // Takes a checkpoint now.
-  void request_checkpoint();     // The same, once the main script has sent its state.
+  void checkpoint();          // Takes a checkpoint now.
+  void request_checkpoint();  // The same, once the main script has sent its state.
   void evaluate_last();
   void stop_early();  // Ends the run successfully, unless it is ending already.
 

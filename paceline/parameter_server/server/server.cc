@@ -61,7 +61,7 @@ void Server::take(NodeId from, const protocol::Lead& lead) {
 
 // Workers cannot answer while the run stands still, so that time does not count.
 ServerView Server::view() const {
-  const bool is_steady = out_.now() - coordinator_.heard <= core::kFrozen;
+  const bool is_steady = out_.now() - coordinator_.heard <= core::kMaxHeartbeatGap;
   return {out_.now(),     version_,         workers_,
           options_.retry, options_.give_up, is_steady ? coordinator_.steady_since : out_.now()};
 }
@@ -477,7 +477,7 @@ void Server::on(const core::StopRequested& stop) {
 void Server::on(const core::Received& received) {
   if (ignores(received)) return;
   if (received.from == kCoordinator &&
-      out_.now() - std::exchange(coordinator_.heard, out_.now()) > core::kFrozen) {
+      out_.now() - std::exchange(coordinator_.heard, out_.now()) > core::kMaxHeartbeatGap) {
     coordinator_.steady_since = out_.now();
   }
   std::visit(

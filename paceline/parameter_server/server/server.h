@@ -120,7 +120,7 @@ class Server {
     bool is_led = false;     // The coordinator has sent a decision on this link.
     std::uint64_t term = 0;  // Term of its Lead.
     Time heard{};
-    Time steady_since{};  // Start of the time without silence or freezing.
+    Time steady_since{};  // Start of the time without a silence.
   };
   Link coordinator_;
   std::uint64_t term_ = 0;  // The highest term of any Lead.

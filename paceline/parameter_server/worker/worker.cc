@@ -37,7 +37,7 @@ void Worker::on(const core::Received& received) {
   const bool is_server = stay_ && stay_->shards.has(from);
   if (is_coordinator) session_.hear(out_.now());
   if (is_server && std::holds_alternative<protocol::Parameters>(received.message))
-    stay_->pull_timer.add(out_.now(), received);
+    stay_->pull_timer.add(out_.real_time(), received);
   if (const auto* head = std::get_if<protocol::ShardState>(&received.message);
       head != nullptr && from.role == Role::Server) {
     save(collector_.take(from.index, *head, payload));  // It needs no incarnation.
@@ -62,7 +62,6 @@ void Worker::on(const core::Received& received) {
 // ---- into the run ----
 
 void Worker::on(const core::Started&) {
-  ticked_ = out_.now();
   out_.emit(core::Connect{kCoordinator, options_.coordinator});
   out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kWorkerTick});
 }
@@ -240,7 +239,7 @@ void Worker::compute_next() {
   compute->exact_parameters = stay_->pulls.take_exact();
   compute->tables = tables_.advance();
   if (options_.caches_model) cached_.note(*compute);
-  slot_.begin_batch(*compute, out_.now());
+  slot_.begin_batch(*compute, out_.real_time());
   out_.emit(std::move(*compute));
 }
 
@@ -261,13 +260,13 @@ void Worker::on(const core::GradientComputed& computed) {
     return ask_for_samples();
   }
   if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
-  const Time floor = slot_.hold(computed);
-  if (out_.now() < floor) return out_.emit(core::SetTimer{core::TimerId::StepFloor, floor});
-  finish_batch();
+  const Duration rest = slot_.hold(computed) - out_.real_time();
+  if (rest <= Duration{}) return finish_batch();
+  out_.emit(core::SetTimer{core::TimerId::StepFloor, out_.now() + rest});
 }
 
 void Worker::finish_batch() {
-  std::optional<core::GradientComputed> finished = slot_.release(out_.now());
+  std::optional<core::GradientComputed> finished = slot_.release(out_.real_time());
   if (!finished) return;
   core::GradientComputed& computed = *finished;
   const bool has_failed = !computed.problem.empty();
@@ -374,8 +373,7 @@ void Worker::on(const core::TimerFired& fired) {
 void Worker::tick() {
   const Time now = out_.now();
   out_.emit(core::SetTimer{core::TimerId::Tick, now + kWorkerTick});
-  const bool was_frozen = now - std::exchange(ticked_, now) > core::kFrozen;
-  if (was_frozen || !session_.is_welcome() || now - session_.heard() > core::kFrozen)
+  if (!session_.is_welcome() || now - session_.heard() > core::kMaxHeartbeatGap)
     links_.forgive(now);
   step_aside_if_cut_off();
   leave_if_drained();

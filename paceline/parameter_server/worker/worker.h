@@ -96,6 +96,7 @@ class Worker {
   void on(const core::FromScript& said);
   void on(const core::StopRequested& stop);
   void on(const core::SaveNow&);
+  void on(const core::Resumed& resumed) { out_.take(resumed); }
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
 
@@ -146,7 +147,6 @@ class Worker {
   core::Outbox out_;
   Session session_;
   Backoff backoff_;
-  Time ticked_{};
   std::optional<Stay> stay_;  // null: it has no incarnation
   ComputeSlot slot_;
   ServerLinks links_;

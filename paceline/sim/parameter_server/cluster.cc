@@ -155,7 +155,7 @@ void Cluster::step_role(Pid pid, const core::Input& input) {
   std::visit(
       [&](auto& role) {
         if constexpr (requires { role->step(world_.now(), input, outputs_); }) {
-          outputs_ = role->step(world_.now(), input, std::move(outputs_));
+          outputs_ = process.clock.step(*role, world_.now(), input, std::move(outputs_));
         } else if constexpr (requires { role->inner(); }) {
           outputs_ = role->step(world_.now(), input);
         }

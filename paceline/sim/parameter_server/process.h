@@ -5,6 +5,7 @@
 #include <optional>
 #include <variant>
 
+#include "paceline/core/clock.h"
 #include "paceline/core/leased.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/parameter_server/server/server.h"
@@ -30,6 +31,7 @@ struct Process : ProcessState {
                std::unique_ptr<parameter_server::Server>, std::unique_ptr<parameter_server::Worker>,
                std::unique_ptr<parameter_server::Evaluator>>
       role;
+  core::Clock clock;  // A coordinator has its own, inside Leased.
   ComputeThread thread;
 };
 

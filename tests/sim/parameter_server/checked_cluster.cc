@@ -265,10 +265,10 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void log_input(Pid pid, const core::Input& input) {
     static constexpr const char* kNames[] = {
-        "Started",       "Received",         "PeerUp",       "PeerDown",
-        "TimerFired",    "GradientComputed", "Measured",     "ProcessDied",
-        "StopRequested", "MoreComputed",     "FromScript",   "Saved",
-        "SaveNow",       "MachinesChanged",  "LeaseRenewed", "MainChanged"};
+        "Started",          "Received", "PeerUp",      "PeerDown",        "TimerFired",
+        "GradientComputed", "Measured", "ProcessDied", "StopRequested",   "MoreComputed",
+        "FromScript",       "Saved",    "SaveNow",     "MachinesChanged", "LeaseRenewed",
+        "MainChanged",      "Resumed"};
     static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
     if (const auto* received = std::get_if<core::Received>(&input)) {
       log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));

@@ -237,7 +237,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   for (const Candidate& worker : proposal.candidates) members_.rejoin(worker.id);
   if (!run_.progress.has_begun()) {
     scheduler_.speedup_estimator().begin();
-    run_.progress.begin(run_.out.now());
+    run_.progress.begin(run_.out.real_time());
     run_.out.log(core::Level::Info, cat("training begins at step ", view.best->position.step));
   }
   begin_rounds(view.best->position);

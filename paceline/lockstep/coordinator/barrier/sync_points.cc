@@ -97,7 +97,7 @@ SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
   const bool is_unmeasured = job_.plan.shares.contains(main) && !run_.step_times.of(main);
   if (is_unmeasured || batch_seconds(fastest) >= batch_seconds(main)) return {};
   delay_ += to_seconds(waited) * (1 - batch_seconds(fastest) / batch_seconds(main));
-  const double elapsed = to_seconds(run_.out.now() - run_.progress.started());
+  const double elapsed = to_seconds(run_.out.real_time() - run_.progress.started());
   if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return {};
   return protocol::Finding{
       protocol::Finding::Effect::Note, "slow_main",

@@ -74,7 +74,7 @@ void Liveness::give_up(WorkerId worker) {
 
 // The agent tells the user of processes that end, but it does not see those of other hosts.
 void Liveness::note(core::Failure failure) {
-  failure.at = run_.progress.has_begun() ? now() - run_.progress.started() : Time{};
+  failure.at = run_.progress.has_begun() ? run_.out.real_time() - run_.progress.started() : Time{};
   const bool is_news =
       run_.roster.is_remote({failure.node.index}) || failure.cause == core::FailureCause::Silence;
   run_.out.log(is_news ? core::Level::Warning : core::Level::Info,
@@ -107,21 +107,20 @@ void Liveness::died(const core::ProcessDied& died) {
 
 std::vector<WorkerId> Liveness::tick(double bytes) {
   const Roster& roster = run_.roster;
-  const bool was_frozen = !ticked_ || now() - *ticked_ > core::kFrozen;
-  if (!was_frozen) grace_.left -= std::min(grace_.left, now() - *ticked_);
+  if (!ticked_) restart_clock();
+  grace_.left -= std::min(grace_.left, now() - ticked_.value_or(now()));
   ticked_ = now();
   // A main script that cannot train may still validate and save, long after the others have ended.
   // After a `break` it does so with a round open.
   const Member* const main = roster.find(roster.main());
   const bool is_main_busy = main && main->report && (main->has_left_loop() || !main->is_idle());
-  if (was_frozen || roster.can_train(run_.progress.rule()) || is_main_busy) last_present_ = now();
+  if (roster.can_train(run_.progress.rule()) || is_main_busy) last_present_ = now();
   for (WorkerId id{0}; id.value < ranks(); ++id.value) {
     if (now() - slots_[id.value].heard >= kMaxStall) give_up(id);
   }
   std::vector<WorkerId> found;
   for (const auto& [worker, member] : roster.all()) {
     Slot& slot = slots_[worker.value];
-    if (was_frozen) slot.heard = now();
     const double transfer = run_.links.is_known(worker) ? run_.links.of(worker).seconds(bytes) : 0;
     const Duration silence = now() - slot.heard - from_seconds(2 * transfer);
     if (member.state == MemberState::Late && silence < kMaxStall) continue;

@@ -17,8 +17,6 @@ inline constexpr Duration kMaxStall = std::chrono::minutes(10);
 // so only its silence shows the loss. A worker that restarts or sends a large replica is silent
 // too. Without these distinctions, a run would wait for ever, or end while its only model is on its
 // way back.
-//
-// Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class Liveness {
  public:
   // The first coordinator awaits the workers that begin the run. A later one awaits the workers of

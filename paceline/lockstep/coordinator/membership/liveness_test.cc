@@ -19,7 +19,7 @@ TEST_F(LivenessTest, CountsTheBrokenLinkOfAStragglerOnlyIfItsProcessDoesNotComeB
     EXPECT_EQ(run.stats.failures.size(), process - 1);
   }
   wait(kMaxStall);
-  EXPECT_TRUE(run.liveness.tick(0).empty()) << "the coordinator itself was frozen";
+  EXPECT_EQ(run.liveness.tick(0), roster.present()) << "the other workers were silent too";
   EXPECT_EQ(run.stats.failures.size(), 2U);
 }
 

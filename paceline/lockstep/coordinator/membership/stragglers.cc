@@ -175,7 +175,8 @@ void Stragglers::begin_stall(const Wait& wait) {
   PACELINE_CHECK(!wait.awaited.empty(), "somebody is late");
   const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
   expiry_ = {since + kJitterLifetime, run_.progress.step() + kJitterSteps};
-  core::Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
+  const Time real_since = run_.out.real_time() - (now - since);
+  core::Stall stall{.at = real_since - run_.progress.started(), .step = run_.progress.step()};
   const Duration lost_work = wait.is_in_step ? from_seconds(longest_work(wait)) : Duration{};
   stall.cost = (now - since + lost_work) / std::ssize(wait.awaited);
   for (const auto& [worker, worked] : wait.ready) {

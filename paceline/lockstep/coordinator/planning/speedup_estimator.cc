@@ -11,7 +11,7 @@ namespace paceline::lockstep {
 
 void SpeedupEstimator::begin() {
   if (run_.progress.new_batches() > 0 || run_.progress.started() != Time{}) return;
-  times_.start = to_seconds(run_.out.now() - asked_.value_or(run_.out.now()));
+  if (asked_) times_.start = to_seconds(run_.out.real_time() - *asked_);
   publish();
 }
 
@@ -19,7 +19,7 @@ void SpeedupEstimator::begin() {
 void SpeedupEstimator::take(const std::optional<protocol::Report>& before,
                             const protocol::Report& report) {
   const Time now = run_.out.now();
-  asked_ = asked_.value_or(now);
+  asked_ = asked_.value_or(run_.out.real_time());
   if (!before || counted_ == Time{} || report.finished != before->finished) return;
   if (report.epoch == before->epoch && report.sync_step == before->sync_step) return;
   const double seconds = main_speed_ * to_seconds(now - std::exchange(counted_, now));

@@ -93,7 +93,7 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   for (const auto& [worker, share] : job_.plan.shares)
     price = std::max(price, replication_.copy_seconds(worker));
   price *= static_cast<double>(drifts.size());
-  const Duration elapsed = run_.out.now() - std::max(repaired_at_, run_.progress.started());
+  const Duration elapsed = run_.out.real_time() - std::max(repaired_at_, run_.progress.started());
   bool needs_copy = false;
   for (const auto& [worker, drift] : drifts) {
     std::string text = cat("the weights of ", name_of(run_.stats, worker),
@@ -103,7 +103,7 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
     if (!run_.roster.find(worker) || !drift.needs_copy(price, to_seconds(elapsed))) continue;
     members_.invalidate_replica(worker, Health::Drifted);
     needs_copy = true;
-    repaired_at_ = run_.out.now();
+    repaired_at_ = run_.out.real_time();
     text += ", so it gets a copy of theirs";
     if (!drift.is_severe()) {
       run_.out.log(core::Level::Info, text);

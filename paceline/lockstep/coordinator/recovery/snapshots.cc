@@ -102,7 +102,7 @@ bool Snapshots::invalidate(WorkerId worker) {
 bool Snapshots::is_near_end(std::uint64_t step) const {
   constexpr Duration kPromptEnd = std::chrono::seconds(30);  // A script may evaluate for hours.
   if (script_.last_step == 0 || step + 1 < script_.last_step) return false;
-  return step < script_.last_step || run_.out.now() - run_.progress.advanced() < kPromptEnd;
+  return step < script_.last_step || run_.out.real_time() - run_.progress.advanced() < kPromptEnd;
 }
 
 bool Snapshots::is_due(std::uint64_t step) const {

@@ -57,7 +57,8 @@ void Metrics::begin_training(Time started, Time advanced, std::uint64_t earlier_
 }
 
 void Metrics::set_position(std::uint64_t step, std::uint64_t batches) {
-  if (batches > stats_.samples.applied) stats_.last_applied = stats_.supplied_until = out_.now();
+  if (batches > stats_.samples.applied)
+    stats_.last_applied = stats_.supplied_until = out_.real_time();
   stats_.samples.applied = batches;
   stats_.version = step;
 }
@@ -106,7 +107,7 @@ void Metrics::count_checkpoint(const core::Saved& saved, bool is_final) {
 }
 
 void Metrics::write_line() {
-  const double seconds = to_seconds(out_.now() - stats_.started);
+  const double seconds = to_seconds(out_.real_time() - stats_.started);
   const core::LockstepStats& lockstep = *stats_.lockstep;
   nlohmann::ordered_json line{{"seconds", seconds},
                               {"version", stats_.version},

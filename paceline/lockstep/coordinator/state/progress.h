@@ -20,7 +20,7 @@ struct Loop {
 // Knows how far the run has come, and may also go back with it. Decisions read this class and not
 // the statistics, so that a change to what people see cannot change the training. It reports each
 // change to Metrics, and reads the statistics only once, to inherit from an earlier coordinator or
-// a checkpoint.
+// a checkpoint. Its times are real.
 //
 // Invariants: (1) training begins once; (2) the first failure of a phase stays.
 class Progress {

@@ -36,7 +36,7 @@ Job::Job(const protocol::Enroll& first, const RunState& run)
     : script(first), planner_input(planner_input_of(run.options, first, run.progress.rule())) {}
 
 void RunState::move_to(const protocol::Position& position) {
-  progress.move_to(position, out.now());
+  progress.move_to(position, out.real_time());
   findings.judge(position);
 }
 

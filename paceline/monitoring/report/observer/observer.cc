@@ -20,7 +20,7 @@ using StatsState = core::WorkerStats::State;
 
 constexpr std::size_t kMaxLatestMetrics = 100;  // kPeerJson allows 128 keys.
 constexpr std::uint64_t kMaxScriptSteps = 1ULL << 50U;
-constexpr Duration kFrozenAfter = std::chrono::seconds(2);
+constexpr Duration kHarmlessFreeze = std::chrono::seconds(2);
 
 double real(std::uint64_t count) { return static_cast<double>(count); }
 
@@ -99,9 +99,6 @@ Observer::Observer(Options options)
 
 bool Observer::on_input(Time now, const core::Input& input, const core::RunStats& stats) {
   add_workers(now, stats);
-  // A leader renews its lease all the time. Only a lease that has run out has stopped the training.
-  if (std::holds_alternative<core::LeaseRenewed>(input) && now - stats.now > kFrozenAfter)
-    forecast_.restart();
   const auto* received = std::get_if<core::Received>(&input);
   const auto* telemetry = received ? std::get_if<protocol::Telemetry>(&received->message) : nullptr;
   if (received && received->from.role == Role::Worker && received->from.index < workers_.size()) {
@@ -123,6 +120,13 @@ void Observer::on_output(Time now, const core::Output& output) {
   if (send != nullptr && send->to.role == Role::Worker && send->to.index < workers_.size()) {
     workers_[send->to.index].on_sent(to_seconds(now), *send);
   }
+}
+
+// The training has stood still, and the workers' messages may still be unread.
+void Observer::on_freeze(Time now, Duration length) {
+  if (length <= kHarmlessFreeze) return;
+  forecast_.restart();
+  for (WorkerWatch& worker : workers_) worker.forgive_silence(to_seconds(now));
 }
 
 void Observer::add_workers(Time now, const core::RunStats& stats) {
@@ -246,7 +250,6 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
                        in_frame(workers_[rank].added())});
   }
   frame.status["alerts"] = alerts_.to_json(frame.seconds, stats, workers);
-  framed_ = now;
   return frame;
 }
 
@@ -475,15 +478,13 @@ AdviceSettings Observer::settings_of(const core::RunStats& stats) const {
 // ---- conditions that are alerts ----
 
 void Observer::watch_silence(Time now, double seconds, const core::RunStats& stats) {
-  // If this process has stood still, the workers' messages are still unread.
-  const bool was_frozen = !framed_ || now - *framed_ > kFrozenAfter;
   const double model_bytes = sizeof(float) * real(stats.model.parameter_count);
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     WorkerWatch& worker = workers_[rank];
     const StatsState state = stats.workers[rank].state;
     const bool is_awaited = stats.phase == core::Phase::Training && state != StatsState::Late &&
                             state != StatsState::CatchingUp;
-    if (was_frozen || !is_awaited) worker.forgive_silence(to_seconds(now));
+    if (!is_awaited) worker.forgive_silence(to_seconds(now));
     if (!worker.is_silent(to_seconds(now), model_bytes)) {
       alerts_.clear("silent", rank);
       continue;

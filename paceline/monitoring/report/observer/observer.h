@@ -38,6 +38,8 @@ class Observer {
   // observer alone.
   [[nodiscard]] bool on_input(Time now, const core::Input& input, const core::RunStats& stats);
   void on_output(Time now, const core::Output& output);
+  // Call this before an input or a frame, with Clock::freeze_until(). All times here are real.
+  void on_freeze(Time now, Duration length);
 
   // `hosts` names the host of each worker, as far as it is known.
   Frame frame(Time now, const core::RunStats& stats, const std::vector<std::string>& hosts = {});
@@ -86,8 +88,7 @@ class Observer {
 
   const Options options_;
   double began_;
-  std::optional<Time> framed_;  // Time of the last frame.
-  bool has_trained_ = false;    // under this coordinator
+  bool has_trained_ = false;  // under this coordinator
 
   Lanes lanes_;
   MetricMeans means_;

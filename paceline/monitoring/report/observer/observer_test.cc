@@ -131,7 +131,7 @@ TEST_F(ObserverTest, AHealthyRunHasSpeedsAndNoAlerts) {
   EXPECT_EQ(worker(1)["machine"], "box #1");
   pass(20s, 0);  // The scripts validate.
   EXPECT_EQ(status("steps_per_second"), 0);
-  now_ += 1min;  // The whole machine sleeps.
+  observer_->on_freeze(now_ += 1min, 1min);  // The whole machine is frozen.
   look();
   stats_.workers[1].state = State::Out;  // It leaves on purpose.
   pass(20s);
@@ -421,14 +421,17 @@ TEST_F(ObserverTest, AModelInCxxHasCurvesAndProgressWithoutTelemetry) {
   EXPECT_THAT(active(), ElementsAre("loss"));
 }
 
-TEST_F(ObserverTest, ALeaderThatRenewsItsLeaseHasAnEta) {
+TEST_F(ObserverTest, OnlyALongFreezeRestartsTheEta) {
   stats_.samples.budget = 1000;
   begin_training();
   for (int second = 0; second < 10; ++second) {
-    EXPECT_TRUE(observer_->on_input(now_, core::LeaseRenewed{now_ + 3s}, stats_));
+    observer_->on_freeze(now_, 500ms);
     pass(1s);
   }
   EXPECT_NEAR(number(frame_.status, "seconds_left").value_or(0), 90, 1e-6);
+  observer_->on_freeze(now_ += 60s, 60s);
+  for (int second = 0; second < 10; ++second) pass(1s);
+  EXPECT_NEAR(number(frame_.status, "seconds_left").value_or(0), 80, 1e-6);
 }
 
 // Worker 0 computes both partitions. Worker 1 holds a copy of the second one.

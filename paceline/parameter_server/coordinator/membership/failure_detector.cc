@@ -15,15 +15,12 @@ constexpr Duration kWarnEvery = std::chrono::minutes(1);  // of one worker that 
 }  // namespace
 
 void FailureDetector::start() {
-  ticked_ = out_.now();
   reminder_ = core::Reminder(out_.now());
-  roster_.forgive_silence(out_.now());
+  roster_.start_timeouts(out_.now());
 }
 
 bool FailureDetector::tick() {
   const Time now = out_.now();
-  // After a late tick the answers of the others are still unread.
-  if (now - std::exchange(ticked_, now) > kPingEvery) roster_.forgive_silence(now);
   if (now - pinged_ < kPingEvery) return false;
   pinged_ = now;
   ++ping_;

@@ -18,8 +18,6 @@ namespace paceline::parameter_server {
 
 // Pings every process, and names those that have been silent for too long or cannot read what they
 // are sent. The coordinator acts on its verdicts.
-//
-// Invariant: time in which the coordinator itself was frozen counts as nobody's silence.
 class FailureDetector {
  public:
   FailureDetector(const CoordinatorOptions& options, core::Outbox& out, Roster& roster)
@@ -54,7 +52,6 @@ class FailureDetector {
   const CoordinatorOptions& options_;
   core::Outbox& out_;
   Roster& roster_;
-  Time ticked_{};
   Time pinged_{};
   std::uint64_t ping_ = 0;
   core::Reminder reminder_;

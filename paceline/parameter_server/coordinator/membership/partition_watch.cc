@@ -93,9 +93,4 @@ void PartitionWatch::report(const std::vector<core::PartitionStats>& before) {
   missing_ = std::move(missing);
 }
 
-void PartitionWatch::postpone(Duration time) {
-  confirmed_at_ += time;
-  missing_since_ += time;
-}
-
 }  // namespace paceline::parameter_server

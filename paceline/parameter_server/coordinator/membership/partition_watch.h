@@ -31,7 +31,6 @@ class PartitionWatch {
   std::optional<core::Stop> tick();
   // Returns true once for each wait. The caller then takes a checkpoint.
   bool take_save_request() { return std::exchange(wants_checkpoint_, false); }
-  void postpone(Duration time);  // The coordinator was frozen for `time`.
 
  private:
   bool computes(WorkerId worker, std::uint32_t partition) const;

@@ -128,7 +128,7 @@ void Roster::heard(NodeId node, Time now) {
   if (node.role == Role::Evaluator) evaluator_.heard = now;
 }
 
-void Roster::forgive_silence(Time now) {
+void Roster::start_timeouts(Time now) {
   for (Worker& worker : workers_) worker.heard = now;
   for (Server& server : servers_) server.since = server.heard = now;
   evaluator_.heard = empty_since_ = now;

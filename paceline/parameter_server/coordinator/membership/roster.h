@@ -70,7 +70,7 @@ class Roster {
   void connected(NodeId node, Time now);
   void disconnected(NodeId node, Time now);
   void heard(NodeId node, Time now);
-  void forgive_silence(Time now);  // Call it after this process was frozen.
+  void start_timeouts(Time now);  // Each silence counts from this time.
   bool is_up(NodeId node) const;
 
   // ---- the model

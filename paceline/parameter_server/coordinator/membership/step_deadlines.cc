@@ -10,7 +10,6 @@ namespace {
 constexpr int kTimeoutOverPrediction = 4;
 constexpr int kFirstStepOverLongest = 4;
 constexpr Duration kSchedulingJitter = std::chrono::milliseconds(50);
-constexpr Duration kMaxTickInterval = std::chrono::milliseconds(500);
 constexpr std::size_t kRecentSteps = 7;
 
 }  // namespace
@@ -45,14 +44,6 @@ void StepDeadlines::left(WorkerId id) { workers_.erase(id); }
 void StepDeadlines::computed(protocol::Range samples) {
   missed_.erase(missed_.lower_bound(samples.begin),
                 missed_.lower_bound(samples.begin + samples.count));
-}
-
-void StepDeadlines::tick(Time now) {
-  const Duration interval = now - std::exchange(ticked_, now).value_or(now);
-  if (interval <= kMaxTickInterval) return;
-  for (auto& [id, worker] : workers_) {
-    if (worker.released) worker.released = std::min(*worker.released + interval, now);
-  }
 }
 
 std::vector<WorkerId> StepDeadlines::overdue(Time now) const {

@@ -33,9 +33,6 @@ class StepDeadlines {
   // These samples have a gradient now.
   void computed(protocol::Range samples);
 
-  // Call it several times a second. A longer pause means that this process was frozen, and does not
-  // count against any step.
-  void tick(Time now);
   std::vector<WorkerId> overdue(Time now) const;   // Sorted by id.
   std::optional<Time> next_after(Time now) const;  // Time at which the next step is overdue.
 
@@ -54,7 +51,6 @@ class StepDeadlines {
 
   std::map<WorkerId, Worker> workers_;
   std::map<std::uint64_t, Duration> missed_;  // Missed timeouts of open samples, by position.
-  std::optional<Time> ticked_;
 };
 
 }  // namespace paceline::parameter_server

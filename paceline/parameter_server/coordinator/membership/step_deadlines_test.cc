@@ -44,14 +44,5 @@ TEST_F(StepDeadlinesTest, DoubleForTheWorkerAndForTheSamples) {
   EXPECT_EQ(miss({2}, 20), 4);
 }
 
-TEST_F(StepDeadlinesTest, DoNotCountTheTimeInWhichTheCoordinatorWasFrozen) {
-  step({0}, 1);
-  deadlines_.released({0}, 0, now_);
-  deadlines_.tick(now_);
-  deadlines_.tick(now_ + seconds(60));
-  EXPECT_TRUE(deadlines_.overdue(now_ + seconds(64)).empty());
-  EXPECT_FALSE(deadlines_.overdue(now_ + seconds(65)).empty());
-}
-
 }  // namespace step_deadlines_test
 }  // namespace paceline::parameter_server

@@ -139,8 +139,6 @@ class SketchMerger final : public PushMerger {
   }
 
   Status follow(const ServerView& view, core::Outbox& out) override {
-    // If this process was frozen, it has not read the answers yet.
-    if (view.now - std::exchange(looked_, view.now) > core::kFrozen) heard_ = view.now;
     Words pushes = held_words(view, coding_);
     is_decodable_ = code_->can_decode(senders_of(pushes));
     if (stage_ == Stage::Collecting && is_decodable_) decode(shard_.word, std::move(pushes), out);
@@ -218,8 +216,7 @@ class SketchMerger final : public PushMerger {
   std::shared_ptr<coding::LayeredWord> rest_;  // The tensors that the server asks for.
   Words answers_;
   std::set<PushId> told_;  // Pushes that the server has asked for.
-  Time looked_{};
-  Time heard_{};  // Last time that a worker answered, or was still computing.
+  Time heard_{};           // Last time that a worker answered, or was still computing.
   Time asked_{};
   Duration wait_{};  // Delay until the server asks all workers again.
 };
