@@ -3,6 +3,7 @@
     python bench/fleet                          discards the saved results, and runs each cell once
     python bench/fleet --resume                 makes only the runs that are missing or have failed
     python bench/fleet --resume --rounds 3      adds runs until each cell has three
+    python bench/fleet --chart --rounds 3       measures the README's chart again, and its one-machine runs once
     python bench/fleet --only fault             measures one row again, except for cells that other rows share
     python bench/fleet --match paceline         measures only the cells whose command contains "paceline" again
     python bench/fleet --publish                only writes the tables and the chart
@@ -10,7 +11,8 @@
 
 The hosts are network namespaces, so this needs root. It also needs two idle cores.
 Each run updates bench/fleet/results.json, and its logs stay in build/fleet. At the end, or after Ctrl+C, the script
-writes the chart, and the tables of the README, the benchmark's page and the guide to the policies.
+writes the README's chart, and the tables of the benchmark's page and of the guide to the policies.
+To continue after an interruption, repeat the command with --resume.
 """
 
 import argparse
@@ -23,12 +25,14 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import overview
 from measure import measure
 from results import Results
-from rows import ROWS, Cell, cells_of
+from rows import CHART_CELLS, ROWS, Cell, cells_of
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="+", choices=ROWS, metavar="ROW", help="any of: %(choices)s")
+    scope = parser.add_mutually_exclusive_group()
+    scope.add_argument("--chart", action="store_true", help="only the bars of the README's chart")
+    scope.add_argument("--only", nargs="+", choices=ROWS, metavar="ROW", help="any of: %(choices)s")
     parser.add_argument("--match", nargs="+", metavar="TEXT", help="only cells whose command contains such a text")
     parser.add_argument("--rounds", type=int, default=1, help="runs of each cell and seed (default: %(default)s)")
     mode = parser.add_mutually_exclusive_group()
@@ -39,7 +43,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def chosen_cells(args: argparse.Namespace) -> list[Cell]:
-    cells = cells_of([ROWS[name] for name in args.only or ROWS])
+    cells = CHART_CELLS if args.chart else cells_of([ROWS[name] for name in args.only or ROWS])
     chosen = [cell for cell in cells if not args.match or any(text in cell.command for text in args.match)]
     if not chosen:
         sys.exit(f"--match selects no cell. The commands are: {', '.join(sorted({cell.command for cell in cells}))}")
@@ -49,17 +53,22 @@ def chosen_cells(args: argparse.Namespace) -> list[Cell]:
 def results_to_keep(args: argparse.Namespace) -> Results:
     if args.resume:
         return Results.load()
-    if not args.only and not args.match:
+    if not args.chart and not args.only and not args.match:
         return Results({})
-    other_cells = cells_of([row for name, row in ROWS.items() if name not in (args.only or ROWS)])
+    outdated = set(chosen_cells(args))
+    if args.chart:
+        # One machine runs no code of Paceline, and the pacing fixes its time. So measure_rounds() runs it once.
+        outdated |= {cell.alone() for cell in outdated}
+    elif args.only:
+        outdated -= set(cells_of([row for name, row in ROWS.items() if name not in args.only]))
     results = Results.load()
-    for cell in chosen_cells(args):
-        if cell not in other_cells:
-            results.runs.pop(cell.key, None)
+    for cell in outdated:
+        results.runs.pop(cell.key, None)
     return results
 
 
 def measure_rounds(cells: list[Cell], rounds: int, results: Results) -> None:
+    results.save()  # After an early interruption, --resume must not find the discarded runs.
     tried = set()
 
     def record(cell: Cell, round_number: int) -> None:

@@ -9,14 +9,14 @@ import chart
 import live
 import tune
 from results import Results
-from rows import ROWS, Cell, Row, cells_of
+from rows import CHART_CELLS, LOCKSTEP, ROWS, Cell, Row
 
 PAGE = "docs/explanation/speedup.md"
 GUIDE = "docs/how-to/choose-a-policy.md"
 NO_RESULTS = "The benchmark has not run yet."
 PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
-  <img src="docs/pictures/fleet-light.svg" alt="Speed-ups of Paceline and DDP over one machine, on paced devices">
+  <img src="docs/pictures/fleet-light.svg" alt="Speed-ups of Paceline and DDP over one machine">
 </picture>"""
 # A table has these columns only if a run of its row has the field.
 OPTIONAL_COLUMNS = {
@@ -41,8 +41,8 @@ def publish(results: Results) -> None:
 def sections(results: Results) -> list[tuple[str, str, str]]:
     """Returns the page, the marker and the text of each generated section."""
     return [
-        ("README.md", "fleet chart", PICTURE if results.runs else NO_RESULTS),
-        ("README.md", "fleet summary", summary(results) if results.runs else NO_RESULTS),
+        ("README.md", "fleet chart", f"{PICTURE}\n\n{caption(results)}" if results.runs else NO_RESULTS),
+        (PAGE, "fleet summary", summary(results) if results.runs else NO_RESULTS),
         (PAGE, "fleet table", tables(results) if results.runs else NO_RESULTS),
         (PAGE, "tuning table", tuning_table()),
         (PAGE, "throttled table", throttled_table()),
@@ -50,18 +50,43 @@ def sections(results: Results) -> list[tuple[str, str, str]]:
     ]
 
 
-def repetitions(results: Results) -> str:
-    counts = {results.completed(cell) for cell in cells_of(list(ROWS.values()))} - {0}
-    if counts <= {1}:
-        return "Each figure comes from one run, or from one run per seed."
-    runs = min(counts) if len(counts) == 1 else f"{min(counts)} to {max(counts)}"
-    return f"Each figure is the median of {runs} runs, or of {runs} runs per seed."
+def runs_of(cells: list[Cell], results: Results) -> str:
+    counts = [results.completed(cell) for cell in cells]
+    if min(counts) < max(counts):
+        return f"{min(counts)} to {max(counts)} runs"
+    return "one run" if counts[0] == 1 else f"the median of {counts[0]} runs"
+
+
+def default_to_ddp(results: Results) -> list[float]:
+    """Returns lockstep's speed-up relative to the best DDP, for each row that has both."""
+    pairs = [(row.methods.get(LOCKSTEP[0]), results.best_of("DDP", row)) for row in ROWS.values()]
+    return [
+        results.speedup(ours) / results.speedup(ddp)
+        for ours, ddp in pairs
+        if ours and min(results.score(ours), results.score(ddp)) > 0
+    ]
+
+
+def caption(results: Results) -> str:
+    ratios = default_to_ddp(results)
+    return (
+        f"Each bar shows {runs_of(CHART_CELLS, results)} of a short job, which flatters stale gradients. "
+        f"In [the full benchmark]({PAGE}), the default is slower than the best DDP "
+        f"in {sum(ratio < 1 for ratio in ratios)} of {len(ratios)} situations."
+    )
 
 
 def summary(results: Results) -> str:
     head = ["situation", "Paceline's best command", "speed-up", "DDP's best speed-up"]
     lines = [summary_line(job, results) for row in ROWS.values() for job in row.jobs]
-    return f"{live.table(head, lines)}\n\n{repetitions(results)}"
+    deficits = [1 - ratio for ratio in default_to_ddp(results) if ratio < 1] or [0]
+    baselines = runs_of([cell.alone() for cell in CHART_CELLS], results)
+    return (
+        f"{live.table(head, lines)}\n\n"
+        f"Where lockstep is slower than the best DDP, it loses {min(deficits):.0%} to {max(deficits):.0%}.\n"
+        f"Each bar of the README's chart shows {runs_of(CHART_CELLS, results)}, against {baselines} of one machine. "
+        'The column "runs" below counts the runs behind every figure.'
+    )
 
 
 def summary_line(row: Row, results: Results) -> list[str]:
@@ -79,7 +104,7 @@ def tables(results: Results) -> str:
     parts = [
         f"**{row.title}** (`{name}`, {row.alone.steps} steps)\n\n{table(row, results)}" for name, row in ROWS.items()
     ]
-    return "\n\n".join([repetitions(results), *parts]) + "\n"
+    return "\n\n".join(parts) + "\n"
 
 
 def table(row: Row, results: Results) -> str:

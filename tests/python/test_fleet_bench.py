@@ -4,6 +4,7 @@ import importlib
 import itertools
 import json
 import runpy
+import sys
 import types
 
 import pytest
@@ -113,6 +114,42 @@ def test_a_failed_run_loses_no_other_and_a_resume_repeats_only_that_run(load, mo
     measure_rounds(cells, 1, saved.Results.load())
     assert measured == [*cells, elastic.reference(90), elastic.reference(60), ddp]
     assert saved.Results.load().speedup(elastic) == 0.5
+
+
+def test_the_chart_gets_three_new_runs_per_bar_despite_an_interruption(load, monkeypatch, tmp_path):
+    saved, bars, measured = load("results"), load("rows").CHART_CELLS, []
+    old = saved.Results.load()
+
+    def interrupt(cell, seed):
+        raise KeyboardInterrupt
+
+    def measure(cell, seed):
+        measured.append(cell)
+        return {"seconds": 1, "loss": 2}
+
+    def bench(measure, *options):
+        monkeypatch.setattr(load("measure"), "measure", measure)
+        monkeypatch.setattr(sys, "argv", ["fleet", "--chart", "--rounds", "3", *options])
+        runpy.run_path(str(ROOT / "bench/fleet/__main__.py"))["main"]()
+
+    monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
+    monkeypatch.setattr(load("overview"), "publish", load("overview").sections)
+    old.save()
+    with pytest.raises(KeyboardInterrupt):
+        bench(interrupt)
+    bench(measure, "--resume")
+
+    assert [cell for cell in measured if cell in bars] == [*bars, *reversed(bars), *bars]
+    new = saved.Results.load()
+    changed = {key for key in old.runs if new.runs[key] != old.runs[key]}
+    assert changed == {cell.key for bar in bars for cell in (bar, bar.alone())}
+    assert "Each bar shows the median of 3 runs" in load("overview").caption(new)
+
+
+def test_each_panel_of_the_chart_begins_with_the_strongest_rival(load):
+    results = load("results").Results.load()
+    for panel in load("rows").CHART:
+        assert next(iter(panel.bars.values())) == results.best_of("DDP", panel.row)
 
 
 def test_a_pass_takes_the_time_of_its_device(load, monkeypatch):
