@@ -16,9 +16,10 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 
 help:
 	@echo "make demo       compare the policies and a gradient code on four heterogeneous workers, without PyTorch: five minutes"
+	@echo "make install    add PyTorch and the Python package to the demo's build, and link it into .venv: two minutes; PRESET=release links that of make build"
 	@echo "make build      build all programs and libraries with optimisation: build/release/bin/paceline"
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
-	@echo "make bench      benchmark Paceline against DDP and one machine, for README.md; needs root; ARGS=--help lists the options"
+	@echo "make bench      benchmark Paceline against DDP and one machine, with the README's chart; needs root; ARGS=--help lists the options"
 	@echo "make wheel      build a wheel in dist/, to install with pip on other machines"
 	@echo "make dist       build and check the source package and the portable wheel of a release; needs micromamba; ARCH=aarch64 for ARM"
 	@echo "make docs       build the documentation site in build/docs"
@@ -32,10 +33,23 @@ help:
 	@echo "make fuzz       fuzz each decoder for a minute (SECONDS=600 for ten)"
 	@echo "Each target first installs its missing dependencies, with sudo apt-get and pip. See docs/how-to/build.md."
 
-# This builds only the two programs of the demo, and barely optimises them. `make test` adds to the same folder.
+# This builds only the two programs of the demo, and barely optimises them. `make install` and `make test` add to
+# the same folder.
 demo:
 	@tools/setup demo -- $(call compile_early,paceline paceline-eigen-worker)
 	@build/quick/bin/paceline demo
+
+# .venv gets links into the build folder, so it follows each edit and each later build.
+PRESET = quick
+BESIDE_PIP_quick = -- $(call compile_early,paceline-experiments paceline_python_bridge)
+SITE_PACKAGES = .venv/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
+install:
+	@tools/setup build $(BESIDE_PIP_$(PRESET))
+	@$(call configure,$(PRESET))
+	@cmake --build build/$(PRESET) -j $(JOBS) --target programs
+	@ln -sf "$(CURDIR)/build/$(PRESET)/bin/paceline" .venv/bin/
+	@echo "$(CURDIR)/build/$(PRESET)/python" >"$$($(SITE_PACKAGES))/paceline.pth"
+	@echo "To use Paceline, type: source .venv/bin/activate"
 
 reproduce: build
 	@tools/setup reproduce
@@ -69,8 +83,6 @@ dist:
 	@JOBS=$(JOBS) tools/dist $(ARCH)
 
 # This runs the C++ tests of the preset, and the Python tests without the mark `full`.
-PRESET = quick
-BESIDE_PIP_quick = -- $(call compile_early,paceline-experiments paceline_python_bridge)
 TOOLS_release = paceline-swarm
 test:
 	@tools/setup test $(BESIDE_PIP_$(PRESET))
@@ -114,4 +126,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo reproduce bench pictures docs build wheel dist test test-cpp test-full lint format tidy fuzz
+.PHONY: help demo install reproduce bench pictures docs build wheel dist test test-cpp test-full lint format tidy fuzz
