@@ -1,6 +1,6 @@
 # `make docs` builds the site. tools/docs_site.py adds the files outside docs/ that the pages link to.
 site_name: Paceline
-site_description: Fault-tolerant distributed training on heterogeneous machines
+site_description: A parameter server that keeps training when machines are slow, stall or die
 site_dir: build/docs
 strict: true
 use_directory_urls: false
@@ -15,7 +15,8 @@ validation:
 theme:
   name: material
   font: false  # The fonts would come from the internet.
-  icon: {logo: material/bike-fast}
+  logo: pictures/logo.svg
+  favicon: pictures/logo.svg
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: black, accent: blue}
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: black, accent: blue}
@@ -56,24 +57,6 @@ not_in_nav: |
 nav:
   - Start: index.md
   - how-to/build.md
-  - Train with PyTorch:
-      - tutorial/fine-tune.md
-      - how-to/pytorch.md
-      - how-to/private-data.md
-      - how-to/sparse-embeddings.md
-      - how-to/examples.md
-      - Applications: how-to/applications.md
-      - how-to/two-gpus.md
-      - how-to/machines.md
-      - how-to/networks.md
-      - how-to/watch.md
-      - how-to/resume.md
-      - explanation/local-steps.md
-      - explanation/stragglers.md
-      - explanation/audits.md
-      - explanation/planner.md
-      - explanation/memory.md
-      - troubleshooting.md
   - Parameter server:
       - tutorial/theses.md
       - Guides:
@@ -99,6 +82,24 @@ nav:
           - explanation/scaling.md
           - explanation/reproduction.md
       - reference/references.md
+  - Train with PyTorch:
+      - tutorial/fine-tune.md
+      - how-to/pytorch.md
+      - how-to/private-data.md
+      - how-to/sparse-embeddings.md
+      - how-to/examples.md
+      - Applications: how-to/applications.md
+      - how-to/two-gpus.md
+      - how-to/machines.md
+      - how-to/networks.md
+      - how-to/watch.md
+      - how-to/resume.md
+      - explanation/local-steps.md
+      - explanation/stragglers.md
+      - explanation/audits.md
+      - explanation/planner.md
+      - explanation/memory.md
+      - troubleshooting.md
   - Reference:
       - reference/cli.md
       - reference/python.md
@@ -108,6 +109,7 @@ nav:
       - reference/config.md
       - reference/cluster-file.md
       - reference/json.md
+      - reference/limits.md
       - reference/glossary.md
       - SECURITY.md
       - CHANGELOG.md

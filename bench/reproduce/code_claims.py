@@ -122,8 +122,6 @@ def draw(file: Path) -> None:
 
 def finding() -> str:
     return (
-        f"**The low-rank code** uploads {1 - ratio(2, 'floats_rank_agnostic'):.0%} less than the best rank-agnostic "
-        f"gradient code, within {ratio(2, 'lower_bound') - 1:.1%} of the lower bound ({SIDE} × {SIDE} layer). "
-        f"It uploads {1 - ratio(2, 'floats_sufficient_factors'):.1%} less than sufficient factors. "
-        "Downloads do not shrink."
+        f"For a wide dense layer, it uploads {1 - ratio(2, 'floats_rank_agnostic'):.0%} less than the best "
+        f"rank-agnostic code, but only {1 - ratio(2, 'floats_sufficient_factors'):.1%} less than sufficient factors."
     )

@@ -113,14 +113,15 @@ def write(trials: Trials, folder: Path) -> None:
 
 
 def findings(trials: Trials) -> str:
+    """Returns the README's finding for each thesis."""
     fashion = next(iter(trials.values()))
-    corrected = " and ".join(f"{SPEED.mean(results, CORRECTED)} on {task.title}" for task, results in trials.items())
-    elastic = (
-        f"**ElasticBSP** converges faster than tuned BSP in short simulated trainings with one straggler: "
-        f"{corrected}. It needs our correction of stale gradients and a final cooldown "
-        f"({SPEED.mean(fashion, UNCORRECTED)} without)."
+    return (
+        "- **Elastic synchronization** (Xing Zhao, York University, 2020). With one simulated straggler, ElasticBSP "
+        f"converges {SPEED.mean(fashion, CORRECTED)} as fast as tuned BSP on Fashion-MNIST. "
+        f"That needs our staleness correction and cooldown ({SPEED.mean(fashion, UNCORRECTED)} without).\n"
+        "- **Fault-tolerant gradients** (Mohammad Zare Ahangarkolaei, Sharif University of Technology, 2020). "
+        f"We have only its abstract, so we designed our own low-rank code. {code_claims.finding()}"
     )
-    return "\n".join(f"- {finding}" for finding in (elastic, thresholds.finding(), code_claims.finding()))
 
 
 def publish(trials: Trials, folder: Path) -> None:

@@ -10,7 +10,6 @@ import argparse
 import functools
 import itertools
 import json
-import re
 import subprocess
 import sys
 import tempfile
@@ -147,17 +146,6 @@ def section(task: plan.Task, folder: Path) -> list[Table]:
     return [equal_staleness(), learning(task, folder)]
 
 
-def finding() -> str:
-    mean, maximum = ([duel(cluster, statistic).result() for cluster in CLUSTERS] for statistic in ("mean", "max"))
-    example = duel("gpu_generations", "mean")
-    return (
-        f"**DynamicSSP** (`{FROM_ZERO}`) waits {example.dynamic:.0f}% of the time on two simulated GPU generations, "
-        f"where fixed thresholds with the same mean staleness wait {example.fixed:.0f}%. "
-        f"It waits less on {mean.count('wins')} of {len(CLUSTERS)} clusters, and more on {mean.count('loses')}. "
-        f"At the same maximum staleness, it waits more on {maximum.count('loses')}."
-    )
-
-
 def markdown(*shown: Table) -> str:
     return "\n\n".join(table.markdown() for table in shown) + "\n"
 
@@ -166,9 +154,6 @@ def publish(task: plan.Task, folder: Path) -> None:
     live.publish("docs/explanation/reproduction.md", HEADING, markdown(*section(task, folder)))
     live.publish("docs/how-to/choose-a-policy.md", HEADING, markdown(equal_staleness()))
     live.publish("docs/explanation/synchronisation.md", "thresholds", markdown(default_range()))
-    # The README's other findings need the whole reproduction, so they stay.
-    findings = (live.ROOT / "README.md").read_text().split("<!-- findings -->\n")[1].split("\n<!-- end -->")[0]
-    live.publish("README.md", "findings", re.sub(r"\*\*DynamicSSP\*\*.*", finding(), findings))
 
 
 def main() -> None:
@@ -176,7 +161,7 @@ def main() -> None:
     parser.add_argument("--write", action="store_true", help="also put the results into the documentation")
     args = parser.parse_args()
     folder = live.ROOT / "build/reproduce"
-    print(markdown(default_range(), *section(plan.FASHION, folder)), finding(), sep="\n")
+    print(markdown(default_range(), *section(plan.FASHION, folder)))
     if args.write:
         publish(plan.FASHION, folder)
 

@@ -1,4 +1,4 @@
-"""Paceline: heterogeneous machines train one neural network together.
+"""Paceline is a parameter server that keeps training when machines are slow, stall or die.
 
 `paceline.prepare`
     Makes a PyTorch script a worker of `paceline run`.
