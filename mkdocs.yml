@@ -18,9 +18,12 @@ theme:
   logo: pictures/logo.svg
   favicon: pictures/logo.svg
   palette:
+    - {media: "(prefers-color-scheme)"}  # Otherwise the site keeps the scheme of the first visit, unlike its pictures.
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: black, accent: blue}
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: black, accent: blue}
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
+
+extra_css: [style.css]
 
 markdown_extensions:
   - tables

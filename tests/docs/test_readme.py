@@ -4,12 +4,12 @@ The tests run the real Makefile in a clone with an empty .venv. To save time, th
 build instead of compiling it. tests/e2e/test_demo.py runs the demo itself.
 """
 
+import importlib.util
 import json
 import os
 import pathlib
 import re
 import shutil
-import site
 import subprocess
 import venv
 
@@ -44,7 +44,7 @@ def clone(tmp_path):
     clone = tmp_path / "clone"
     venv.create(clone / ".venv", symlinks=True)
     (packages,) = clone.glob(".venv/lib/*/site-packages")
-    (packages / "dependencies.pth").write_text("\n".join(site.getsitepackages()))
+    (packages / "dependencies.pth").write_text(str(pathlib.Path(importlib.util.find_spec("torch").origin).parents[1]))
     for name in ("examples", "Makefile"):
         (clone / name).symlink_to(ROOT / name)
     for name in ("tools", "build/quick/bin"):
