@@ -21,7 +21,7 @@ constexpr std::uint32_t kMaxTimeoutDoublings = 2;
 std::optional<Failure> HangDetector::take(WorkerId worker,
                                           const protocol::ScriptActivity& activity) {
   using Kind = protocol::ScriptActivity::Kind;
-  const Time now = out_.now();
+  const Time now = out_.real_time();  // The worker reports real times.
   Watched& its = watched_[worker];
   if (!its.heard || now - *its.heard > kMaxHeartbeatGap) its.heard_since = now;
   its.heard = now;

@@ -19,6 +19,7 @@ struct Pause {
   Duration step{};
   std::int64_t frozen_for = 0;  // Seconds without a heartbeat at the start.
   bool is_late = false;         // Worker 0 trains on.
+  bool is_all_frozen = false;   // The coordinator was frozen with the workers.
 };
 
 // Returns the seconds until the restart and until the warning. With 0 none comes within an hour.
@@ -32,11 +33,13 @@ std::pair<std::int64_t, std::int64_t> diagnoses(const Pause& pause) {
   Outbox out;
   HangDetector detector(seconds(30), out, stats);
   std::pair<std::int64_t, std::int64_t> found;
-  for (std::int64_t second = 0; second < 3600; ++second) {
+  for (std::int64_t second = -60; second < 3600; ++second) {  // The pause begins at 0.
     if (second > 0 && second < pause.frozen_for) continue;
     Outputs outputs;
-    out.begin(seconds(second), outputs);
-    const auto lasted = static_cast<std::uint64_t>(Duration(seconds(second)).count());
+    const Duration freeze = seconds(pause.is_all_frozen && second > 0 ? pause.frozen_for - 1 : 0);
+    if (second == pause.frozen_for) out.take(Resumed{freeze});
+    out.begin(seconds(second) - freeze, outputs);
+    const auto lasted = static_cast<std::uint64_t>(std::max(out.real_time(), Time{}).count());
     if (pause.is_late) stats.last_applied = seconds(second);
     detector.take({0}, {});
     const auto failure =
@@ -58,6 +61,7 @@ TEST(HangDetector, HasALongerTimeoutForAllThatMayBeWork) {
   EXPECT_EQ(diagnoses({.longest_load = seconds(20)}), Seconds(201, 0));
   EXPECT_EQ(diagnoses({.step = seconds(5)}), Seconds(101, 0));
   EXPECT_EQ(diagnoses({.frozen_for = 1000}), Seconds(1031, 0));
+  EXPECT_EQ(diagnoses({.frozen_for = 1000, .is_all_frozen = true}), Seconds(1031, 0));
   EXPECT_EQ(diagnoses({.longest_load = {}}), Seconds(301, 0));
   EXPECT_EQ(diagnoses({.is_idle = false, .longest_load = {}}), Seconds(0, 601));
   EXPECT_EQ(diagnoses({.kind = Kind::Computing}), Seconds(601, 0));
