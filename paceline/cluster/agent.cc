@@ -147,6 +147,7 @@ Outputs Agent::Impl::step(Time real, const Input& input) {
   const Duration freeze = clock_.advance(real);
   if (freeze > Duration{}) consensus_.slept(turn_.now, freeze);
   const Time now = turn_.now = clock_.from_real(real);
+  turn_.real_time = real;
   turn_.wake = Time::max();
   std::visit([&](const auto& what) { on(what); }, input);
   if (now >= consensus_.next_tick()) consensus_.tick(now);

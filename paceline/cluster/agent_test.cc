@@ -476,6 +476,19 @@ TEST(AgentTest, AFrozenLeaderLosesItsLeaseAndBlamesNobody) {
   for (const Host& host : rig.map(0).hosts) EXPECT_EQ(host.presence, Presence::Active);
 }
 
+TEST(AgentTest, ALossAfterAFreezeHasItsRealTime) {
+  Rig rig = training(3);
+  rig.now += 60s;
+  for (const HostId id : {0U, 1U, 2U}) rig.give(id, Tick{});
+  rig.run(1s);
+  const Time lost_at = rig.now;
+  rig.end(0, kCoordinator, 0, kSigKill);
+  rig.run(10s);
+  const Rig::Process* const successor = rig.find(0, kCoordinator);
+  ASSERT_NE(successor, nullptr);
+  EXPECT_EQ(successor->spawn.coordinator.losses.at(0).at, lost_at);
+}
+
 TEST(AgentTest, TheOverruledOneOfTwoHostsStartsItsScriptsAgain) {
   Rig rig = training(2);
   const ChildId script = rig.find(1, worker(2))->spawn.child;

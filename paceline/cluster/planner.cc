@@ -246,7 +246,7 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
     due = restarts_.after_death(*due, has_asked ? kSigKill : static_cast<int>(loss.death.signal));
     if (!due) return false;
   }
-  coordinator_.add_loss(failure_from(loss, parts_.turn.now));
+  coordinator_.add_loss(failure_from(loss, parts_.turn.real_time));
   // This host's checkpoint may be damaged. Its entry must not hide a good copy on another host.
   if (needs_generation && map.engine == core::Engine::ParameterServer &&
       map.stage == Stage::Training)

@@ -14,7 +14,8 @@ namespace paceline::cluster {
 // No part sets a timer. Each part compares its state with the map in every step, and asks
 // has_come() about its deadlines. So the agent wakes up exactly when an answer would change.
 struct Turn {
-  Time now{};
+  Time now{};               // It leaves out the freezes of this process.
+  Time real_time{};         // For statistics.
   Time wake = Time::max();  // The earliest deadline that has not come yet.
   Outputs outputs = {};
 
