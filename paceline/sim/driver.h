@@ -28,8 +28,8 @@ struct ProcessState {
 
 // The Driver runs processes on virtual time, as runtime/ runs live ones. It owns the event queue,
 // the network and the hosts, whose agents start and end the processes. Each engine derives from it,
-// and adds its roles: see ps/cluster.h and lockstep/run.h. The classes of tests/sim derive from
-// those two, and add checkers, more faults, and scripts that the agents start.
+// and adds its roles: see parameter_server/cluster.h and lockstep/run.h. The classes of tests/sim
+// derive from those two, and add checkers, more faults, and scripts that the agents start.
 class Driver : public Children {
  protected:
   // `scenario`, `options` and `result` outlive the driver.

@@ -16,7 +16,7 @@ namespace paceline::lockstep {
 class StepTimes {
  public:
   std::optional<sync::StepTime> of(WorkerId worker) const;  // Null before its second pass.
-  // The same, or else a cautious guess from a cold pass or from an audit passes.
+  // The same, or else a cautious guess from a cold pass or from audit passes.
   std::optional<sync::StepTime> bound(WorkerId worker) const;
   // Returns the seconds of its newest whole steps, or null if it has made fewer than two.
   std::optional<double> whole_step(WorkerId member) const;
