@@ -42,15 +42,15 @@ BATCH_NORM = torch.batch_norm
 
 
 def reduce_flags(inputs):
-    """Does what paceline/lockstep/step_flags.h does, for pairs of a weight and a vote."""
-    votes = [vote for weight, vote in inputs if weight] or [StepFlags()]
-    skips_differ = len({vote[:3] for vote in votes}) > 1
-    certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in inputs)
-    priority, value = max((vote.schedule_priority, vote.schedule_value) for _, vote in inputs)
-    vetoes, resends = any(vote.vetoes_repeat for vote in votes), any(vote.needs_resend for vote in votes)
+    """Does what paceline/lockstep/step_flags.h does, for pairs of a weight and step flags."""
+    weighted = [flags for weight, flags in inputs if weight] or [StepFlags()]
+    skips_differ = len({flags[:3] for flags in weighted}) > 1
+    certainty, seeds = max((flags.certainty, flags.seeds) for _, flags in inputs)
+    priority, value = max((flags.schedule_priority, flags.schedule_value) for _, flags in inputs)
+    vetoes, resends = any(flags.vetoes_repeat for flags in weighted), any(flags.needs_resend for flags in weighted)
     return ReducedFlags(
         StepFlags(
-            *(StepFlags() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, priority, value
+            *(StepFlags() if skips_differ else weighted[0])[:3], vetoes, resends, certainty, seeds, priority, value
         ),
         skips_differ,
     )
@@ -95,9 +95,9 @@ class FakeRun:
         self, shares, aborts=(), replays=(), background_audit=False, audit=False, exact=False, calibrations=0
     ):
         self.exact, self.calibrations, self.calibrated = exact, calibrations, []
-        self.background_audit, self.audit, self.rule, self.projections = background_audit, audit, PartRule(), {}
+        self.background_audit, self.audit, self.rule, self.sketches = background_audit, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
-        self.findings, self.votes, self.suits_servers = {}, {}, True
+        self.findings, self.flags, self.suits_servers = {}, {}, True
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
         self.inboxes = collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
@@ -235,11 +235,11 @@ class FakeBackend:
     def send_calibrated(self, task, nanoseconds):
         self.run.calibrated.append(nanoseconds)
 
-    def send_sketch(self, projection):
+    def send_sketch(self, sketch):
         run = self.run
-        run.projections[projection.task] = projection
-        if len(run.projections) == len(self.tasks):
-            run.rule = run.rule._replace(audit_result=judge(*map(run.projections.get, range(len(self.tasks)))))
+        run.sketches[sketch.task] = sketch
+        if len(run.sketches) == len(self.tasks):
+            run.rule = run.rule._replace(audit_result=judge(*map(run.sketches.get, range(len(self.tasks)))))
 
     def assignment(self, step, like):
         shares = list(self.run.shares(like))[:: -1 if self.tries else 1]
@@ -319,15 +319,15 @@ class FakeBackend:
     def count_overhead(self, seconds):
         pass
 
-    def set_flags(self, vote):
+    def set_flags(self, flags):
         if self.run.replays.get(self.step) != self.rank:
-            self.run.votes[self.step, self.exchanges, self.rank] = vote
+            self.run.flags[self.step, self.exchanges, self.rank] = flags
 
     def reduced_flags(self):
         last = self.step, self.exchanges - 1
         return reduce_flags(
             [
-                (weight, self.run.votes.get((*last, rank), StepFlags()))
+                (weight, self.run.flags.get((*last, rank), StepFlags()))
                 for rank, (weight, _) in self.run.vectors[last].items()
             ]
         )

@@ -1,4 +1,4 @@
-"""The workers' projections add up if the parts of a batch do, and an audit changes neither the training nor a loop's
+"""The workers' sketches add up if the parts of a batch do, and an audit changes neither the training nor a loop's
 count.
 """
 
@@ -12,7 +12,7 @@ from paceline._data import contrast
 from paceline._data.draws import Draws
 from paceline._state.stash import WeightStash
 from paceline._state.tensors import FlatModel
-from paceline._step.watchers.projection import project
+from paceline._step.watchers.sketch import sketch
 from torch import nn
 from torch.nn import functional as F
 from torch.utils.checkpoint import checkpoint
@@ -395,13 +395,11 @@ def test_outside_its_passes_an_auditor_sees_the_true_weights():
     )
 
 
-def test_a_projection_is_linear_and_keeps_the_norm():
+def test_a_sketch_is_linear_and_keeps_the_norm():
     first, second = ([torch.randn(size) + 1 for size in (3, 5000, 600_000, 600_000)] for _ in range(2))
-    torch.testing.assert_close(
-        project(first) + project(second), project(map(torch.add, first, second)), atol=0.1, rtol=0
-    )
+    torch.testing.assert_close(sketch(first) + sketch(second), sketch(map(torch.add, first, second)), atol=0.1, rtol=0)
     many = torch.randn(64, 3000, generator=torch.Generator().manual_seed(0))
-    assert project(many).norm() / 8**0.5 == pytest.approx(many.norm(), rel=0.2)
+    assert sketch(many).norm() / 8**0.5 == pytest.approx(many.norm(), rel=0.2)
 
 
 def clamp_into_new_tensors(parameters, limit):

@@ -97,7 +97,7 @@ def test_only_an_error_that_a_part_may_cause_gets_advice(caplog, size, error, is
 def test_a_worker_that_always_objects_does_not_stop_the_others(monkeypatch, field, expected):
     usual = FakeBackend.set_flags
     monkeypatch.setattr(
-        FakeBackend, "set_flags", lambda self, vote: usual(self, vote._replace(**{field: self.rank == 1}))
+        FakeBackend, "set_flags", lambda self, flags: usual(self, flags._replace(**{field: self.rank == 1}))
     )
     run = FakeRun(lambda step: [5, 3])
     run.train(skipping(lambda rows: 16 in rows), 2)

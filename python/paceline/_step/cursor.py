@@ -32,7 +32,7 @@ from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
 from paceline._step.audit_windows import AuditWindows
 from paceline._step.setup import Setup
-from paceline._step.shuffle import SeedVote
+from paceline._step.shuffle import SeedAgreement
 from paceline._step.skips import report_disagreement
 from paceline._step.step_limit import AtLimit, StepLimit
 from paceline._step.window import Kind, Start, Window
@@ -76,7 +76,7 @@ class Cursor:
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         if not self._is_attached:
-            self._vote = SeedVote(backend)
+            self._seed_agreement = SeedAgreement(backend)
         self.setup, self.backend, self._replica, self._is_attached = setup, backend, replica, True
         self.rule, self.awaited = PartRule(), None
         self._limit = StepLimit(setup, backend, replica)
@@ -137,7 +137,7 @@ class Cursor:
         """Returns the first window of the next step."""
         if self.setup.order and not self.has_had_window:
             seeds = self.setup.order.count_foreign_seeds()
-            self._vote.begin_epoch(seeds, self.setup.settings.is_main_now and not self.is_behind)
+            self._seed_agreement.begin_epoch(seeds, self.setup.settings.is_main_now and not self.is_behind)
             if seeds and self.setup.order.shuffles and not self.backend.replicates:
                 self.backend.report(
                     Effect.DIFFERENCE,
@@ -331,7 +331,7 @@ class Cursor:
         """Returns False if the step has failed."""
         if assignment.step == 0 or assignment.is_extra or order.run_seed is not None:
             return True
-        count = self._vote.agree(assignment, self.progress.foreign_seeds, order.shuffles)
+        count = self._seed_agreement.agree(assignment, self.progress.foreign_seeds, order.shuffles)
         order.foreign_seeds = count or 0
         return count is not None
 
@@ -520,9 +520,9 @@ class Cursor:
 
     def end_loop(self) -> None:
         has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
-        # Under a policy, nobody votes on the shuffle.
+        # Under a policy, the workers do not agree on the shuffle.
         if self.setup.order and has_seen_epoch and self.backend.replicates:
-            self._vote.end_epoch(self.progress.foreign_seeds, self.setup.order.shuffles)
+            self._seed_agreement.end_epoch(self.progress.foreign_seeds, self.setup.order.shuffles)
         if self.setup.reader:
             self.setup.reader.end_epoch()
         if isinstance(self.setup.order, Order):

@@ -26,7 +26,7 @@ from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel
 from paceline._step import sparse_rows
 from paceline._step.memory import Accumulator
-from paceline._step.skips import SkipVote
+from paceline._step.skips import SkipTracker
 from paceline._step.step_loss import StepLoss, Term
 
 Hook = TypeVar("Hook")
@@ -39,8 +39,8 @@ def _norm(tensors: Sequence[torch.Tensor]) -> float:
     return float(Norm(tensors))
 
 
-class ScheduleVote(NamedTuple):
-    """The part of `StepFlags` that compares learning-rate schedules. The highest priority wins, and 0 abstains."""
+class ScheduleFlags(NamedTuple):
+    """The part of `StepFlags` that compares learning-rate schedules. The highest priority wins. 0 means no value."""
 
     priority: float = 0.0
     value: float = 0.0
@@ -105,12 +105,12 @@ class GradientAverager:
         Factor for new gradients, after `apply_factors`.
     accumulator
         Sum of the gradients, while a lack of memory splits the iterations into sub-batches.
-    vote
-        The step's vote on skipped iterations, if it has one.
+    skip_tracker
+        The step's tracker of skipped iterations, if it has one.
     loss
         Loss that is sent in the header, and its mean after the exchange.
-    schedule_vote, schedule_tally
-        This worker's vote on the learning-rate schedule, and the result (see `SchedulerWatch` and `SharedRate`).
+    schedule_flags, reduced_schedule_flags
+        This worker's flags for the learning-rate schedule, and the reduced ones (`SchedulerWatch`, `SharedRate`).
     is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
@@ -149,12 +149,12 @@ class GradientAverager:
         self._weight: SupportsFloat = 1.0
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
         self.factor = self._pending_weight = 1.0
-        self.vote: SkipVote | None = None
+        self.skip_tracker: SkipTracker | None = None
         self.is_audit_only = False
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
-        self.schedule_vote = self.schedule_tally = ScheduleVote()
+        self.schedule_flags = self.reduced_schedule_flags = ScheduleFlags()
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_failed = self._has_had_backward = False
         # `_fingerprints` at the end of a backward pass without an exchange.
@@ -224,8 +224,8 @@ class GradientAverager:
         self._quiet = range(0)
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
-        self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
-        self.schedule_vote = self.schedule_tally = ScheduleVote()
+        self.factor, self.accumulator, self.skip_tracker, self.loss = 1.0, None, None, StepLoss()
+        self.schedule_flags = self.reduced_schedule_flags = ScheduleFlags()
         self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_failed, self._pending = False, is_failed, {}
@@ -351,10 +351,10 @@ class GradientAverager:
         flags = [1.0] * model.buffer_count + [0.0 if gradient is None else 1.0 for gradient in gradients]
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
-        vote = self.vote.cast(self.backward_passes) if self.vote else StepFlags()
-        priority, value = self.schedule_vote
-        vote = vote._replace(schedule_priority=priority, schedule_value=value)
-        exchange.set_flags(vote._replace(needs_resend=self._needs_resend))
+        step_flags = self.skip_tracker.flags(self.backward_passes) if self.skip_tracker else StepFlags()
+        priority, value = self.schedule_flags
+        step_flags = step_flags._replace(schedule_priority=priority, schedule_value=value)
+        exchange.set_flags(step_flags._replace(needs_resend=self._needs_resend))
         exchange.ready(0, float(self._sent_weight))
         return _Sent(gradients, buffers, own_buffers)
 
@@ -391,10 +391,10 @@ class GradientAverager:
             return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
-        self.schedule_tally = ScheduleVote(reduced.result.schedule_priority, reduced.result.schedule_value)
-        if self.vote:
-            self.vote.follow(reduced, self.backward_passes)
-            self.is_failed = self.vote.must_repeat
+        self.reduced_schedule_flags = ScheduleFlags(reduced.result.schedule_priority, reduced.result.schedule_value)
+        if self.skip_tracker:
+            self.skip_tracker.follow(reduced, self.backward_passes)
+            self.is_failed = self.skip_tracker.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [
             gradient
@@ -536,9 +536,9 @@ class GradientAverager:
     def share_loss(self, loss: SupportsFloat) -> None:
         """The next exchange averages this into `loss`.
 
-        The caller skips no iteration, so the step needs no vote on that.
+        The caller skips no iteration, so the step needs no flags for that.
         """
-        self.vote = None
+        self.skip_tracker = None
         self.loss.replace(loss)
 
     def mean_loss(self, loss: float) -> float:

@@ -10,11 +10,11 @@ from __future__ import annotations
 from paceline._base.backend import Assignment, Backend, Certainty, Effect, StepFlags
 
 
-class SeedVote:
+class SeedAgreement:
     """Chooses one count of foreign seeds for all workers.
 
     The main worker's count is right, because that worker validates as the script does alone. If it is lost or idle,
-    the vote takes the first of these that exists: the result of an aborted try of this step, the other workers'
+    the workers take the first of these that exists: the result of an aborted try of this step, the other workers'
     count, the last epoch's count.
     """
 
@@ -22,38 +22,38 @@ class SeedVote:
         self._backend = backend
         self._count = self._earlier_count = 0  # This worker's own counts.
         self._known: int | None = None
-        self._was_main = self._has_voted = False
+        self._was_main = self._has_taken_part = False
 
     def begin_epoch(self, count: int, is_main: bool) -> None:
         """A worker that has just started or become the main one may have missed the validation."""
         self._known = count if is_main and self._was_main else None
         self._earlier_count, self._count, self._was_main = self._count, count, is_main
-        self._has_voted = False
+        self._has_taken_part = False
 
     def end_epoch(self, agreed: int, shuffles: bool) -> None:
         """A main worker that has been idle learns only from the replica which number the others have taken."""
-        if shuffles and not self._has_voted and self._known not in (None, agreed):
+        if shuffles and not self._has_taken_part and self._known not in (None, agreed):
             self._report_guess()
 
     def agree(self, assignment: Assignment, last: int, shuffles: bool) -> int | None:
         """Returns the number for this epoch, or None if the exchange fails. `last` is that of the epoch before."""
-        self._has_voted = True
-        vote = self._cast(last)
+        self._has_taken_part = True
+        flags = self._own_flags(last)
         if exchange := assignment.exchange:
-            exchange.set_flags(vote)
+            exchange.set_flags(flags)
             exchange.ready(0, 0.0)  # Without weight no vector is sent.
             if exchange.await_mean() is None:
                 return None
-            vote = exchange.reduced_flags().result
+            flags = exchange.reduced_flags().result
         elif assignment.mode != "alone":
             return 0
-        if vote.certainty == Certainty.KNOWN:
-            self._known = int(vote.seeds)
-        elif vote.certainty == Certainty.NONE and last and shuffles:
+        if flags.certainty == Certainty.KNOWN:
+            self._known = int(flags.seeds)
+        elif flags.certainty == Certainty.NONE and last and shuffles:
             self._report_guess()
-        return last if vote.certainty == Certainty.NONE else int(vote.seeds)
+        return last if flags.certainty == Certainty.NONE else int(flags.seeds)
 
-    def _cast(self, last: int) -> StepFlags:
+    def _own_flags(self, last: int) -> StepFlags:
         if self._known is not None:
             return StepFlags(certainty=Certainty.KNOWN, seeds=self._known)
         validates = self._earlier_count == last or self._count >= last  # Otherwise it has counted too few before.

@@ -11,18 +11,18 @@ def report_disagreement(backend: Backend, what: str) -> None:
     backend.report(Effect.DIFFERENCE, "own_decision", text)
 
 
-class SkipVote:
-    """Each exchange has a vote on what the workers' scripts have left out: backward passes, or the last update.
+class SkipTracker:
+    """Tells the other workers in the step flags what the script has left out: backward passes, or the last update.
 
-    All workers get the same result. So they all repeat the step, or none does, and the engine sees only a step with
-    more exchanges.
+    All workers get the same reduced flags. So they all repeat the step, or none does, and the engine sees only a step
+    with more exchanges.
     """
 
     def __init__(self, backend: Backend, lacks_update: bool, can_repeat: bool) -> None:
         self.can_repeat = can_repeat
         self.must_repeat = False
         # Whether this worker has no weight, and has treated its last iteration unlike the others.
-        self.is_outvoted = False
+        self.is_overruled = False
         self._backend, self._lacks_update = backend, lacks_update
         self._before: int | None = None  # Backward passes before the present iteration.
         self._earlier = 0  # Hash of the earlier iterations that were skipped.
@@ -39,13 +39,13 @@ class SkipVote:
     def has_skipped(self, backward_passes: int) -> bool:
         return self.skips(backward_passes) or self._earlier > 0
 
-    def cast(self, backward_passes: int) -> StepFlags:
+    def flags(self, backward_passes: int) -> StepFlags:
         skips = self.skips(backward_passes)
         return StepFlags(skips, self._lacks_update, self._earlier, vetoes_repeat=not self.can_repeat)
 
     def follow(self, reduced: ReducedFlags, backward_passes: int) -> None:
         if not reduced.skips_differ:
-            self.is_outvoted = reduced.result.skips_backward != self.skips(backward_passes)
+            self.is_overruled = reduced.result.skips_backward != self.skips(backward_passes)
         elif self.can_repeat and not reduced.result.vetoes_repeat:
             self.must_repeat = True
         else:

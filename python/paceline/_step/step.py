@@ -24,7 +24,7 @@ from paceline._step import updates
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
-from paceline._step.skips import SkipVote
+from paceline._step.skips import SkipTracker
 from paceline._step.window import Kind, Start, Window
 from paceline.errors import InvalidArgument
 
@@ -71,7 +71,7 @@ class Step:
         # Whether the loss adds up its samples.
         self.is_sum = setup.loss_reduction == "sum" or window.rule.audit_result == AuditResult.SUM
         self._roll_back: Callable[[], None] = lambda: None
-        self._vote = SkipVote(backend, False, False)
+        self._skip_tracker = SkipTracker(backend, False, False)
 
     @property
     def is_failed(self) -> bool:
@@ -89,7 +89,7 @@ class Step:
 
         The run's step is still open then.
         """
-        return self._vote.must_repeat
+        return self._skip_tracker.must_repeat
 
     @property
     def may_commit(self) -> bool:
@@ -142,7 +142,7 @@ class Step:
         if self._exchange:
             lacks_update = self._replica.progress.open_steps > 0
             can_repeat = window.counts and not self._is_irreversible
-            self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, can_repeat)
+            self._gradients.skip_tracker = self._skip_tracker = SkipTracker(self._backend, lacks_update, can_repeat)
         if not self._has_gradient:
             self._roll_back = self._replica.model.stash_gradients()
         self.take_savepoint()
@@ -158,7 +158,7 @@ class Step:
 
     def begin_iteration(self, one: Iteration) -> None:
         if self._setup.order and one is not self._iteration:  # A script may look at its first batch before it trains.
-            self._vote.begin_iteration(self._gradients.backward_passes)
+            self._skip_tracker.begin_iteration(self._gradients.backward_passes)
         self._iteration, gradients = one, self._gradients
         self.has_stepped = False
         if gradients.has_changed_pending:
@@ -318,7 +318,7 @@ class Step:
     def mark_irreversible(self) -> None:
         """The step can no longer abort. All workers must call this before the same exchange."""
         if not self._is_irreversible:
-            self._is_irreversible, self._vote.can_repeat = True, False
+            self._is_irreversible, self._skip_tracker.can_repeat = True, False
             if self._backend.replicates:
                 self._backend.mark_irreversible()
 
@@ -354,14 +354,16 @@ class Step:
     def end_window(self, record: Callable[[Step, bool], None]) -> None:
         """Completes the window's exchange. Then the step commits or aborts. `record` learns whether it has failed."""
         window, gradients = self.window, self._gradients
-        if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
+        if self._skip_tracker.can_repeat and self.ends_window and self._skip_tracker.skips(gradients.backward_passes):
             gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
             if not gradients.backward_passes and window.kind is not Kind.WHOLE_REPEAT:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
         gradients.report_norms()
-        self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
+        self.has_skipped = gradients.skip_tracker is not None and self._skip_tracker.has_skipped(
+            gradients.backward_passes
+        )
         is_failed = gradients.is_failed
         self._iteration, self._has_failed = None, is_failed
         if not self.may_commit or not self._has_gradient:
@@ -385,7 +387,7 @@ class Step:
             )
             self._backend.report(Effect.WAITS, "accumulation", text)
         if order and self.window.index == 0:
-            if is_failed:  # Some workers may lack the result of the `SeedVote`.
+            if is_failed:  # Some workers may lack the result of the `SeedAgreement`.
                 order.foreign_seeds = 0
             progress.foreign_seeds = order.foreign_seeds
 
@@ -398,11 +400,11 @@ class Step:
         if self.needs_whole_repeat:
             return None
         # A worker that aborts an irreversible step gets another worker's replica.
-        if (self._vote.is_outvoted or self.has_diverged) and not self.is_aborted:
+        if (self._skip_tracker.is_overruled or self.has_diverged) and not self.is_aborted:
             self.mark_irreversible()
             return self._abort()
         if self.is_aborted:
-            if self._setup.order and index == 0:  # The repeated step makes a new `SeedVote`.
+            if self._setup.order and index == 0:  # The repeated step makes a new `SeedAgreement`.
                 self._setup.order.foreign_seeds = 0
             return self._abort()
         is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.window.audit.number > 0)

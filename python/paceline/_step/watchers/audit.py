@@ -30,7 +30,7 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers import rounding
 from paceline._step.watchers.noise import NoiseWatch
-from paceline._step.watchers.projection import project
+from paceline._step.watchers.sketch import sketch
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
 
@@ -42,7 +42,7 @@ _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a
 
 
 class _AuditPass:
-    """Projects what one window would send in each of its exchanges."""
+    """Sketches what one window would send in each of its exchanges."""
 
     def __init__(
         self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool
@@ -56,16 +56,16 @@ class _AuditPass:
             *(stash.buffers if stash else map(torch.clone, model.buffers())),
             *map(torch.clone, self._counters()),
         ]
-        # Projection of the gradients before the open entry's first backward pass.
+        # Sketch of the gradients before the open entry's first backward pass.
         self._earlier: torch.Tensor | None = None
         self._closed = 0  # Entries that are final.
         self.is_updating = False
-        self.projection_seconds = 0.0  # Time that a real step would not spend.
+        self.sketch_seconds = 0.0  # Time that a real step would not spend.
         self._note_types(weight.dtype for module in model.modules for weight in module.parameters())
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._earlier is None:
-            self._earlier = self._project_gradients()
+            self._earlier = self._sketch_gradients()
             self._note_types(dtype for node in _compat.graph_nodes(roots) for dtype in _compat.result_types(node))
 
     def after_backward(self, is_exchanged: bool) -> None:
@@ -102,16 +102,16 @@ class _AuditPass:
         model, weight = self._model, self._gradients.weight
         self.result.roundoff, self.result.tolerance = self._precision
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
-            with _compat.without_operator_modes():  # They would make the projection as slow as the iteration.
-                gradient = self._project_gradients() * factor - (0 if self._earlier is None else self._earlier)
+            with _compat.without_operator_modes():  # They would make the sketch as slow as the iteration.
+                gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
                 changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
-                entry = SketchEntry(weight, _listed(gradient), _listed(project(changes)) if self._buffers else [])
+                entry = SketchEntry(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])
                 self.result.entries[self._closed :] = [entry]
 
-    def _project_gradients(self) -> torch.Tensor:
+    def _sketch_gradients(self) -> torch.Tensor:
         began = self._gradients.work_time()
-        result = project(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
-        self.projection_seconds += self._gradients.work_time() - began
+        result = sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+        self.sketch_seconds += self._gradients.work_time() - began
         return result
 
     def _counters(self) -> list[torch.Tensor]:
@@ -262,7 +262,7 @@ class Auditor(Watcher):
         self._close_window()
         if began is None or window.task is None:
             return
-        seconds = self._gradients.work_time() - began - (audit_pass.projection_seconds if audit_pass else 0.0)
+        seconds = self._gradients.work_time() - began - (audit_pass.sketch_seconds if audit_pass else 0.0)
         nanoseconds = round(1e9 * seconds)
         assert self._backend.replicates
         if audit_pass:

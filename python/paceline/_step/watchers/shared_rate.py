@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from paceline._base.backend import Backend, report_unchecked
 from paceline._state.replica import Replica
-from paceline._step.gradients import GradientAverager, ScheduleVote
+from paceline._step.gradients import GradientAverager, ScheduleFlags
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.counters import CounterWatch
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 
 class SharedRate(Watcher):
-    """Votes on the learning rate in each exchange.
+    """Sends the learning rate in the step flags of each exchange.
 
     A restarted script counts from 0 again, so it would apply the rates of earlier steps, and its weights would drift.
     All workers therefore apply the rate of the script that has made the most steps. In a tie, the main script wins.
     The run cannot know why two rates differ, so a worker that applies another rate than its own says so.
 
-    A `ScheduleVote` has one value: the rate of the first parameter group. Other groups keep their ratio to it. A
-    script with a scheduler does not vote here: the replica has its schedule, and `SchedulerWatch` needs that value.
+    `ScheduleFlags` has one value: the rate of the first parameter group. Other groups keep their ratio to it. A
+    script with a scheduler sends no rate: the replica has its schedule, and `SchedulerWatch` needs that value.
     """
 
     def __init__(
@@ -35,35 +35,35 @@ class SharedRate(Watcher):
     ) -> None:
         self._setup, self._replica, self._gradients, self._counters = setup, replica, gradients, counters
         self._report = functools.cache(functools.partial(report_unchecked, backend, "own_rate"))
-        self._may_vote = setup.has_own_loop and bool(replica.optimizers) and not replica.schedules
-        self._voted: float | None = None  # The script's own rate in this window's last backward pass.
+        self._may_send = setup.has_own_loop and bool(replica.optimizers) and not replica.schedules
+        self._sent: float | None = None  # The script's own rate in this window's last backward pass.
 
     def begin_window(self, step: Step) -> None:
-        self._voted = None
+        self._sent = None
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
-        self._voted = self._own_rate() if self._may_vote else None
-        if self._voted is not None:
+        self._sent = self._own_rate() if self._may_send else None
+        if self._sent is not None:
             priority = self._counters.steps_made + (1.5 if self._setup.settings.is_main_now else 1)
-            self._gradients.schedule_vote = ScheduleVote(priority, self._voted)
+            self._gradients.schedule_flags = ScheduleFlags(priority, self._sent)
 
     def before_update(self, step: Step) -> None:
-        if self._voted is not None and self._voted != self._own_rate():
-            # The script sets its rate after the exchange, so the vote is about the step before.
-            self._may_vote, self._voted = False, None
+        if self._sent is not None and self._sent != self._own_rate():
+            # The script sets its rate after the exchange, so the sent rate belongs to the step before.
+            self._may_send, self._sent = False, None
 
     def rate_for(self, own: Any) -> Any:
         """Returns the rate that the present update applies to a group with the rate `own`."""
-        winner = self._gradients.schedule_tally
-        if self._voted is None or not winner.priority or winner.value == self._voted:
+        winner = self._gradients.reduced_schedule_flags
+        if self._sent is None or not winner.priority or winner.value == self._sent:
             return own
         self._report(
             "the workers have set different learning rates, so all apply the rate of the script that has made the "
             "most steps. Compute the rate from paceline.steps(), and change it on all workers"
         )
-        if own == self._voted:
+        if own == self._sent:
             return winner.value
-        return own * winner.value / self._voted if self._voted else own
+        return own * winner.value / self._sent if self._sent else own
 
     def _own_rate(self) -> float | None:
         """Returns None for a tensor, because reading it would wait for the device."""

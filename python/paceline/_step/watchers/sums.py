@@ -24,7 +24,7 @@ from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
-from paceline._step.gradients import GradientAverager, ScheduleVote
+from paceline._step.gradients import GradientAverager, ScheduleFlags
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
 from paceline._step.watchers.watcher import Watcher
@@ -33,7 +33,7 @@ from paceline._step.window import Window
 _FIRST_LINES = 30  # Epochs that get a line, however short they are.
 _LINE_INTERVAL = 5.0  # Minimum seconds between two later lines.
 _TOLERANCE = 1e-3  # Relative difference between two validations that different devices explain.
-_MAX_VOTE = 2.0**36  # Replaces larger values and NaN, because a vote must be finite.
+_MAX_VALUE = 2.0**36  # Replaces larger values and NaN, because step flags must be finite.
 
 _thread = threading.local()  # Its `gradients` are set during a window.
 
@@ -170,8 +170,8 @@ class SchedulerWatch(Watcher):
     the same epoch, but in another one than the script alone. The replicas then stay equal, so the drift check cannot
     notice it.
 
-    The sum of these values is the vote in the next step's exchange. The main worker's vote counts only if there is
-    no other one. So the main worker learns whether anybody has confirmed its value.
+    The next step's flags carry the sum of these values. The main worker's sum counts only if there is no other
+    one. So the main worker learns whether anybody has confirmed its value.
     """
 
     def __init__(self, session: _Session, losses: LossReport) -> None:
@@ -214,14 +214,14 @@ class SchedulerWatch(Watcher):
             total = sum(value for _, value in self._open)
             # Another worker's value wins over the main worker's, so the main worker can compare the two.
             priority = 1 if session.setup.settings.is_main_now else 2
-            session.gradients.schedule_vote = ScheduleVote(priority, total if total < _MAX_VOTE else _MAX_VOTE)
-        if self._open and assignment.mode in ("local", "pushed"):  # These steps have no votes.
+            session.gradients.schedule_flags = ScheduleFlags(priority, total if total < _MAX_VALUE else _MAX_VALUE)
+        if self._open and assignment.mode in ("local", "pushed"):  # These steps have no step flags.
             self._report_uncompared()
 
     def end_window(self, step: Step) -> None:
-        own, winner = self._session.gradients.schedule_vote, self._session.gradients.schedule_tally
+        own, winner = self._session.gradients.schedule_flags, self._session.gradients.reduced_schedule_flags
         if self._open and own.priority and winner.priority:
-            if own.priority != winner.priority:  # Otherwise the result may be this worker's own vote.
+            if own.priority != winner.priority:  # Otherwise the reduced flags may be this worker's own.
                 self._has_compared = True
             names = " and ".join(sorted({name for name, _ in self._open}))
             if names not in self._named and not math.isclose(own.value, winner.value, rel_tol=_TOLERANCE):

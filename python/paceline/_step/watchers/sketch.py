@@ -1,4 +1,4 @@
-"""Projects a model's tensors onto a few hundred floats. The projection is linear, and keeps norms on average."""
+"""Sketches a model's tensors in a few hundred floats. A sketch is linear, and keeps norms on average."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _WIDTH = 1021  # A prime, so that the rows of a matrix do not line up.
 _CHUNK = 256 * _WIDTH  # Values that are copied at once.
 
 
-def project(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
+def sketch(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
     """Returns float64 [256] on the CPU. Tensor i adds to the floats of group i % 32, and None stands for zeros."""
     sums: dict[torch.device, torch.Tensor] = {}
     for number, tensor in enumerate(tensors):
