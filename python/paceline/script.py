@@ -21,10 +21,11 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Literal, SupportsFloat, TypeVar
+from typing import Any, Literal, SupportsFloat, TypeVar
 
 import torch
 from torch.utils.data import DataLoader
+from torch.utils.hooks import RemovableHandle
 
 from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
@@ -42,9 +43,6 @@ from paceline._patches import old_files
 from paceline._step import telemetry
 from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable
-
-if TYPE_CHECKING:
-    from torch.utils.hooks import RemovableHandle
 
 __all__ = [
     "Optimizer",

@@ -20,16 +20,14 @@ import time
 import warnings
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy
 import torch
+from numpy.typing import NDArray
 from torch.utils.data import DataLoader
 
 from paceline._data.generators import Generators
-
-if TYPE_CHECKING:
-    from numpy.typing import NDArray
 
 AUGMENTED = "the augmentation"
 UNSEEDED = f"{AUGMENTED} under a fixed seed"

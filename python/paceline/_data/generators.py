@@ -8,16 +8,13 @@ import hashlib
 import random
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy
 import torch
+from numpy.typing import NDArray
 
 from paceline import _compat
-
-if TYPE_CHECKING:
-    from numpy.typing import NDArray
-
 
 _TWISTER_WORDS, _PHILOX_WORDS = 624, 4
 

@@ -11,10 +11,10 @@ import math
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 import numpy
 import torch
+from torch.autograd.graph import Node
 
 from paceline import _compat, _patches
 from paceline._base.backend import Backend, Sketch, SketchEntry
@@ -33,9 +33,6 @@ from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.sketch import sketch
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
-
-if TYPE_CHECKING:
-    from torch.autograd.graph import Node
 
 _MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import torch
+from torch.autograd.graph import Node
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
@@ -24,9 +24,6 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 from paceline.errors import Error
-
-if TYPE_CHECKING:
-    from torch.autograd.graph import Node
 
 
 class UnknownParameterWatch(Watcher):

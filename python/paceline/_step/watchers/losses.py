@@ -7,20 +7,18 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol, SupportsFloat, cast
+from typing import NamedTuple, Protocol, SupportsFloat, cast
 
 import torch
+from torch.autograd.graph import Node
 
 from paceline import _compat, _patches
 from paceline._base import advice, transfers
-from paceline._base.backend import Backend, Effect, AuditResult
+from paceline._base.backend import AuditResult, Backend, Effect
 from paceline._data.division import Iteration
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
-
-if TYPE_CHECKING:
-    from torch.autograd.graph import Node
 
 _CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node of the autograd graph.
 _UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"

@@ -5,7 +5,9 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from torch.autograd.graph import Node
 
 from paceline._base.backend import Backend, report_unchecked
 from paceline._state.replica import Replica
@@ -14,9 +16,6 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.watcher import Watcher
-
-if TYPE_CHECKING:
-    from torch.autograd.graph import Node
 
 
 class SharedRate(Watcher):

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import torch
+from torch.autograd.graph import Node
 
 from paceline._data.division import Iteration
 from paceline._step.step import Step
-
-if TYPE_CHECKING:
-    from torch.autograd.graph import Node
 
 
 class Watcher:
