@@ -40,6 +40,7 @@ from paceline._data.partitions import PartitionedDataset, checked_partitions
 from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
 from paceline._patches import old_files
+from paceline._state.tensors import parameters_of
 from paceline._step import telemetry
 from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable
@@ -369,8 +370,7 @@ def Optimizer(optimizer: OptimizerT, model: torch.nn.Module | None = None) -> Op
     >>> optimizer = Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
     """
     if in_run():
-        own = [parameter for group in optimizer.param_groups for parameter in group["params"]]
-        _prepare_loop((torch.nn.ParameterList(own) if model is None else model, optimizer), 1)
+        _prepare_loop((torch.nn.ParameterList(parameters_of(optimizer)) if model is None else model, optimizer), 1)
     else:
         _count_steps_of(optimizer)
     return optimizer

@@ -12,7 +12,7 @@ import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
-from paceline._state.tensors import has_values, sample_of
+from paceline._state.tensors import has_values, parameters_of, sample_of
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
 
@@ -157,10 +157,7 @@ def _has_optimizer_of(session: Session, objects: Iterable[object]) -> bool:
 
 
 def _trained_models(objects: list[object], optimizers: list[torch.optim.Optimizer]) -> list[torch.nn.Module]:
-    trained: set[torch.Tensor] = set()
-    for optimizer in optimizers:
-        for group in optimizer.param_groups:
-            trained.update(group["params"])
+    trained = set(parameters_of(*optimizers))
     return [model for model in _of_kind(torch.nn.Module, objects) if trained.intersection(model.parameters())]
 
 

@@ -14,7 +14,7 @@ from paceline._base import advice
 from paceline._engines import bnb_adam
 from paceline._engines.push import values_of
 from paceline._engines.tables import find_tables, has_sparse_rows
-from paceline._state.tensors import FlatModel, is_sparse_embedding
+from paceline._state.tensors import FlatModel, is_sparse_embedding, parameters_of
 from paceline._worker import Hyperparameters
 from paceline.errors import InvalidArgument
 
@@ -194,9 +194,7 @@ class ServerOptimizer:
         Returns the entry "state" of its `state_dict()`, with float32 tensors on the CPU.
         """
         found: dict[int, Mapping[str, object]] = {}
-        for number, parameter in enumerate(
-            parameter for group in optimizer.param_groups for parameter in group["params"]
-        ):
+        for number, parameter in enumerate(parameters_of(optimizer)):
             if (index := self._indices.get(parameter)) is None:  # It is frozen.
                 continue
             config, span = self.configs[self._groups[index]], slice(*self._model.offsets[index : index + 2])

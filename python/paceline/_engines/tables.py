@@ -9,7 +9,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
-from paceline._state.tensors import FlatModel, is_sparse_embedding
+from paceline._state.tensors import FlatModel, is_sparse_embedding, parameters_of
 from paceline._worker import PolicyWorker
 
 _CHUNK = 1 << 20  # Maximum number of floats in one copy.
@@ -29,7 +29,7 @@ def find_tables(models: Sequence[torch.nn.Module], optimizers: Sequence[Optimize
             (sparse if name == "weight" and is_sparse_embedding(layer) else dense).add(parameter)
     tables = sparse - dense
     for optimizer in optimizers:
-        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
+        own = set(parameters_of(optimizer))
         if isinstance(optimizer, torch.optim.SparseAdam):
             tables |= {parameter for parameter in own if parameter.ndim}
         elif isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW)):

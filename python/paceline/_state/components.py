@@ -15,6 +15,7 @@ from paceline import _compat
 from paceline._base.refusals import refuse_sharding
 from paceline._state import instances
 from paceline._state.schedules import Scheduler
+from paceline._state.tensors import parameters_of
 from paceline.errors import InvalidArgument
 
 T = TypeVar("T")
@@ -75,12 +76,7 @@ class Components:
         a teacher.
         """
         optimizers = [*self.optimizers, *instances.of(Optimizer)]
-        trained = {
-            weight
-            for optimizer in optimizers
-            for group in getattr(optimizer, "param_groups", ())
-            for weight in group["params"]
-        }
+        trained = set(parameters_of(*(optimizer for optimizer in optimizers if hasattr(optimizer, "param_groups"))))
         changing = [*map(_compat.unwrap, self.models), *self.averages, *instances.of(AveragedModel)]
         return [model for model in self.prepared if model not in changing and trained.isdisjoint(model.parameters())]
 
@@ -110,11 +106,10 @@ class Components:
 
     def _find(self) -> list[object]:
         parameters = (parameter for model in self.models for parameter in model.parameters())
-        numbers = {parameter: number for number, parameter in enumerate(parameters)}
+        numbers: dict[torch.Tensor, int] = {parameter: number for number, parameter in enumerate(parameters)}
 
         def first_parameter(optimizer: Optimizer) -> int:
-            own = (parameter for group in optimizer.param_groups for parameter in group["params"])
-            return min((numbers[parameter] for parameter in own if parameter in numbers), default=-1)
+            return min((numbers[weight] for weight in parameters_of(optimizer) if weight in numbers), default=-1)
 
         optimizers = [] if self.optimizers else instances.of(Optimizer)
         optimizers = [optimizer for optimizer in optimizers if first_parameter(optimizer) >= 0]

@@ -40,6 +40,10 @@ def has_values(tensor: torch.Tensor) -> bool:
     return not is_lazy(tensor) and not tensor.is_meta
 
 
+def parameters_of(*optimizers: Optimizer) -> list[torch.Tensor]:
+    return [weight for optimizer in optimizers for group in optimizer.param_groups for weight in group["params"]]
+
+
 def is_sparse_embedding(layer: torch.nn.Module) -> TypeGuard[torch.nn.Embedding | torch.nn.EmbeddingBag]:
     return isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse
 
@@ -330,7 +334,7 @@ class FlatModel:
                     buffers.setdefault(
                         buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute)
                     )
-        listed = [weight for optimizer in optimizers for group in optimizer.param_groups for weight in group["params"]]
+        listed = parameters_of(*optimizers)
         self.optimized = [weight for weight in listed if weight.requires_grad and has_values(weight)]
         self._listed = len(listed)
         for number, weight in enumerate(listed):
@@ -521,8 +525,7 @@ class FlatModel:
         if sum(map(len, groups)) != self._listed:
             self.added.update(
                 parameter
-                for group in groups
-                for parameter in group
+                for parameter in parameters_of(*self._optimizers)
                 if parameter.requires_grad and parameter not in self._aliases
             )
         return bool(self.added)

@@ -23,7 +23,7 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Assignment, Exchange, Rerouted, StepFlags, TensorViews
 from paceline._state.norms import GradientSampler, Norm, sample_rows
-from paceline._state.tensors import FlatModel
+from paceline._state.tensors import FlatModel, parameters_of
 from paceline._step import sparse_rows
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipTracker
@@ -503,7 +503,7 @@ class GradientAverager:
         model, flat = self._model, self._route.flat
         if math.isfinite(_norm(flat.views[model.buffer_count :])):  # One norm is cheaper than a check of each tensor.
             return False
-        own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
+        own = set(parameters_of(optimizer))
         return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
 
     # ---- factors, losses and hooks ----

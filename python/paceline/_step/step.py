@@ -20,6 +20,7 @@ from paceline._data.division import Iteration
 from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
 from paceline._state.savepoint import Savepoint
+from paceline._state.tensors import parameters_of
 from paceline._step import updates
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
@@ -282,7 +283,7 @@ class Step:
         lacking = self._gradients.lacking_rows
         if not lacking or isinstance(optimizer, (torch.optim.SGD, torch.optim.Adagrad)):
             return
-        if any(parameter in lacking for group in optimizer.param_groups for parameter in group["params"]):
+        if not lacking.isdisjoint(parameters_of(optimizer)):
             text = f"{type(optimizer).__name__} has missed a row of a sparse gradient, because its mean was exactly 0"
             self._backend.report(Effect.DIFFERENCE, "sparse_rows", f"{text}. {advice.WHOLE_BATCHES}")
 
