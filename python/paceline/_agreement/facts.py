@@ -22,7 +22,7 @@ import re
 import sys
 import types
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from typing import Any, TypeVar
 
 import numpy
@@ -36,7 +36,7 @@ from paceline._data.partitions import PartitionedDataset, classes_of
 from paceline._data.stream import Stream
 from paceline._state import instances
 from paceline._state.components import Components
-from paceline._state.state import own_attributes
+from paceline._state.state import MACHINE_OPTIONS, own_attributes
 
 T = TypeVar("T")
 
@@ -56,7 +56,6 @@ _MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
 _PARTITION_SAMPLES = 96  # Samples that a host reads from all its partitions, as far as each one gives two.
 _ROUNDING = 1e-6  # A setting may be a float32 on one machine.
 _RATES = {"lr", "initial_lr", "max_lr", "min_lr"}
-_NO_OPTIMIZER_SETTINGS = {"params", "param_names", "fused", "foreach", "capturable", "differentiable"}
 _NO_SCHEDULER_SETTINGS = {
     *("last_epoch", "step_count", "last_lr", "best", "num_bad_epochs", "cooldown_counter", "T_cur", "T_i"),
     *("is_initial", "get_lr_called_within_step", "verbose", "base_lrs"),
@@ -272,20 +271,16 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
         # A scheduler has set the learning rate of its first step, which may follow from the batch size.
         if "initial_lr" in keys:
             changing |= {"lr", "momentum", "betas"} if "max_momentum" in keys else {"lr"}
-        for key in sorted(defaults.keys() - _NO_OPTIMIZER_SETTINGS):
-            yield from _setting("optimizer", f"the {key} of {name}", [defaults[key]], key in _RATES)
-        for key in sorted(keys - changing - _NO_OPTIMIZER_SETTINGS):
-            yield from _setting(
-                "optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES
-            )
         made = instances.init_args_of(optimizer).groups
-        for key in sorted({key for group in made for key in group} - _NO_OPTIMIZER_SETTINGS):
-            yield from _setting(
-                "optimizer",
-                f"the first {key} in the groups of {name}",
-                [group.get(key) for group in made],
-                key in _RATES,
-            )
+        yield from _group_facts("the", f"of {name}", [defaults])
+        yield from _group_facts("the", f"in the groups of {name}", groups, without=changing)
+        yield from _group_facts("the first", f"in the groups of {name}", made)
+
+
+def _group_facts(prefix: str, suffix: str, groups: Sequence[Any], without: Iterable[str] = ()) -> Iterator[Fact]:
+    for key in sorted({key for group in groups for key in group}.difference(MACHINE_OPTIONS, without)):
+        values = [group.get(key) for group in groups]
+        yield from _setting("optimizer", f"{prefix} {key} {suffix}", values, key in _RATES)
 
 
 def _average_facts(components: Components) -> Iterator[Fact]:

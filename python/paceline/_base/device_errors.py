@@ -7,10 +7,8 @@ A script's broken kernel raises the same errors. The run tells the two apart (pa
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
-import sys
 
 from paceline._base import environment, process
 
@@ -70,7 +68,4 @@ def exit_after(
     from paceline import _worker
 
     _worker.report_device_failure(to_agent, text.encode(errors="replace"), training, *part)
-    for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(Exception):  # The script may have closed or replaced it.
-            stream.flush()
-    os._exit(1)
+    process.exit_without_cleanup()

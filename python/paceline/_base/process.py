@@ -109,6 +109,11 @@ def ending(is_main: bool, stop: Stop) -> BaseException:
 def exit_as_failed(why: str) -> NoReturn:
     """Ends the process, so that the agent starts it again. An exit handler cannot change the exit code otherwise."""
     logger.warning("paceline: %s", why)
+    exit_without_cleanup()
+
+
+def exit_without_cleanup() -> NoReturn:
+    """Flushes the output, and ends the process with the exit code 1."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(Exception):  # The script may have closed or replaced it.
             stream.flush()

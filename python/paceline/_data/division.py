@@ -137,9 +137,7 @@ class Division:
             return self.as_one_gradient(iterations, len(batches))
         if not self.pads_window:
             iterations = [one for one in iterations if one.weight] or iterations[:1]
-        return [
-            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
-        ]
+        return with_one_exchange(iterations)
 
     def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
         """Gives each iteration a factor, so that their gradients can be sent as one sum.
@@ -147,10 +145,7 @@ class Division:
         A push has only one weight, but it may hold unequal shares of the window's batches.
         """
         total = sum(iteration.weight for iteration in slices) or 1.0
-        return [
-            dataclasses.replace(iteration, exchanges=number == len(slices), factor=batches * iteration.weight / total)
-            for number, iteration in enumerate(slices, 1)
-        ]
+        return [dataclasses.replace(one, factor=batches * one.weight / total) for one in with_one_exchange(slices)]
 
     def iterations(self, assignment: Assignment, batches_of: BatchesOf, dummy: object) -> list[Iteration]:
         """Returns at least one iteration. `batches_of` gives the batches of a step, and `dummy` is any batch."""
@@ -162,9 +157,7 @@ class Division:
             iterations = self._padded(iterations, assignment, batches_of, dummy)
         if not iterations:
             iterations = [Iteration(dummy, 0.0)] * (self.accumulation if self.keeps_iterations else 1)
-        return [
-            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
-        ]
+        return with_one_exchange(iterations)
 
     def _padded(
         self,
@@ -225,3 +218,8 @@ class Division:
                 return sample if end - sample >= self.min_samples else end
             first = end
         return sample
+
+
+def with_one_exchange(iterations: list[Iteration]) -> list[Iteration]:
+    """Lets only the last iteration exchange its gradients."""
+    return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]

@@ -11,11 +11,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import torch
-
 from paceline._base import saving
 from paceline._base.backend import ENDLESS
 from paceline._base.environment import Settings
+from paceline._state.edits import set_rate
 from paceline._state.replica import Replica
 from paceline._worker import Answer, PolicyWorker
 
@@ -130,7 +129,4 @@ class MainScript:
 
     def _set_rates(self, rates: list[float]) -> None:
         for group, rate in zip(self._groups(), rates):
-            if isinstance(group["lr"], torch.Tensor):
-                group["lr"].fill_(rate)
-            else:
-                group["lr"] = rate
+            set_rate(group, rate)

@@ -62,9 +62,7 @@ class OldFiles:
 
     def note_written(self, name: str) -> None:
         with contextlib.suppress(OSError):
-            saving.marker(self._settings.folder_now(), f"writer of {name}").write_text(
-                f"{os.getpid()} {saving.identity(name)}"
-            )
+            self._writer_marker(name).write_text(f"{os.getpid()} {saving.identity(name)}")
 
     def _is_at_risk(self, name: str) -> bool:
         """A machine that has joined does not know whether the run was resumed.
@@ -75,8 +73,7 @@ class OldFiles:
         is_new_main = settings.is_main_now and settings.rank != 0
         is_first = (name, is_new_main) not in self._replaced
         self._replaced.add((name, is_new_main))
-        has_joined = settings.rank != settings.local
-        identity = saving.identity(name) if has_joined else None
+        identity = saving.identity(name) if settings.is_remote else None
         was_found = identity is not None and identity[1] < self._start_time * 1e9
         return is_first and (self._is_restarted or settings.is_resumed or is_new_main or was_found)
 
@@ -92,12 +89,13 @@ class OldFiles:
     def _worker_marker(self) -> pathlib.Path:
         return saving.marker(self._settings.folder_now(), f"worker {self._settings.rank}")
 
+    def _writer_marker(self, name: str) -> pathlib.Path:
+        return saving.marker(self._settings.folder_now(), f"writer of {name}")
+
     def _has_living_writer(self, name: str) -> bool:
         """Another worker of this machine may have come to the same line first."""
         with contextlib.suppress(OSError, ValueError):
-            process, identity = (
-                saving.marker(self._settings.folder_now(), f"writer of {name}").read_text().split(" ", 1)
-            )
+            process, identity = self._writer_marker(name).read_text().split(" ", 1)
             return identity == str(saving.identity(name)) and saving.is_alive(int(process))
         return False
 

@@ -113,7 +113,7 @@ class _FirstSettings:
                 has_other_schedule = True
             rate, old = self.record["rates"][number], other["rates"][number]
             if rate != old:
-                _set_rate(group, rate * _number(group["lr"]) / old if old else rate)
+                set_rate(group, rate * _number(group["lr"]) / old if old else rate)
         present = [one for one in self._present if _belongs_to(one.scheduler, self._optimizer)]
         if has_other_schedule and present == self._schedules and len(present) == 1 and present[0].is_repeatable:
             self._replay(self._schedules[0])
@@ -139,7 +139,7 @@ class _FirstSettings:
         """
         steps = schedule.steps
         for group, first in zip(self._optimizer.param_groups, self._groups):
-            _set_rate(group, first["lr"])
+            set_rate(group, first["lr"])
         for scheduler, first in zip(self._schedulers, self._attributes):
             vars(scheduler).update(self._copy(first))
         schedule.replay(steps)
@@ -195,5 +195,5 @@ def _other_keys(own: dict[str, int], other: dict[str, int]) -> set[str]:
     return {key for key, checksum in own.items() if other.get(key, checksum) != checksum}
 
 
-def _set_rate(group: dict[str, Any], rate: float | torch.Tensor) -> None:
+def set_rate(group: dict[str, Any], rate: float | torch.Tensor) -> None:
     group["lr"] = group["lr"].fill_(rate) if isinstance(group["lr"], torch.Tensor) else rate

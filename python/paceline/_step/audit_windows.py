@@ -24,7 +24,7 @@ from paceline._base.backend import (
 )
 from paceline._base.process import logger
 from paceline._data import contrast
-from paceline._data.division import Iteration
+from paceline._data.division import Iteration, with_one_exchange
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress
@@ -277,10 +277,7 @@ class AuditWindows:
         if self._cursor.follows_windows and self._cursor.rule.has_passed_audit:
             return iterations
         dummy = Iteration(self._cursor.setup.division.shrink(iterations[0].indices), 0.0)
-        iterations = iterations + [dummy] * (count - len(iterations))
-        return [
-            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
-        ]
+        return with_one_exchange(iterations + [dummy] * (count - len(iterations)))
 
     def next_window(self) -> Window | None:
         audited = self._state

@@ -380,9 +380,8 @@ class GradientAverager:
             self.is_failed = True
             return
         if not total > 0:  # No worker has had a sample or a token.
-            for parameter in model.parameters:
-                if parameter.grad is not None:
-                    parameter.grad.zero_()
+            for gradient in self._gradients():
+                gradient.zero_()
             return
         reduced = exchange.reduced_flags()
         if reduced.result.needs_resend and not is_resent:  # A healthy worker asks for one resend at most.
