@@ -1,4 +1,4 @@
-"""Every use of a private name of Accelerate, Transformers, TRL and Datasets."""
+"""Every use of a private name of Accelerate, Transformers and TRL."""
 
 from __future__ import annotations
 
@@ -150,6 +150,3 @@ def has_old_trl_metrics(trainer: Trainer) -> bool:
 
 def _is_trl(trainer: Trainer) -> bool:
     return any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__)
-
-
-# ---- Datasets ----

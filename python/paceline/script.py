@@ -413,17 +413,14 @@ def register_average(average: object) -> None:
     --------
     >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
     """
-    if not isinstance(average, (dict, list)) and not _has_state_dict(average):
+    has_state_dict = hasattr(average, "state_dict") and hasattr(average, "load_state_dict")
+    if not isinstance(average, (dict, list)) and not has_state_dict:
         raise InvalidArgument(
             f"paceline.register_average() cannot use a {type(average).__name__}",
             "add state_dict() and load_state_dict()",
         )
     if in_run():
         current().add_average(average)
-
-
-def _has_state_dict(obj: object) -> bool:
-    return hasattr(obj, "state_dict") and hasattr(obj, "load_state_dict")
 
 
 # ---- in the loop ----

@@ -93,14 +93,10 @@ class _WandbRuns:
 def flatten(status: dict[str, Any]) -> dict[str, float]:
     """Returns the finite numbers of a status that describe the run as a whole."""
     values = {name: status.get(name) for name in ("step", "progress", "seconds_left", "speedup", "samples_per_second")}
-    values["workers"] = _count_workers(status) or None  # The status counts no worker before training begins.
+    present = [worker for worker in status.get("workers") or () if worker["state"] != "out"]
+    values["workers"] = len(present) or None  # The status counts no worker before training begins.
     values |= status.get("metrics") or {}
     return {name: value for name, value in values.items() if _is_finite(value)}
-
-
-def _count_workers(status: dict[str, Any]) -> int:
-    workers = status.get("workers") or ()
-    return len([worker for worker in workers if worker["state"] != "out"])
 
 
 def _is_finite(value: object) -> TypeGuard[float]:

@@ -251,7 +251,7 @@ class Setup:
         # Unlike lockstep, a policy does not divide a step between its batches.
         keeps_steps_whole = self.keeps_batches_whole and self.settings.policy
         min_part = division.global_batch if keeps_steps_whole else division.min_samples
-        batching = self.run_batching or self._batching()
+        own_batching = Batching(division.batch_size, division.accumulation, self.own_batching.length, self.origin)
         epoch_steps = 0 if self.stream else self.epoch_steps
         last_step = max(0, self.last_step - replica.progress.run_start) if self.last_step else 0
         reads_ahead = -(-self.reader.depth // division.accumulation) if self.reader else 0
@@ -263,7 +263,7 @@ class Setup:
             can_accumulate=self.can_accumulate,
             checked_batch=self.checked_batch,
             auditing=self._auditing(replica, [fact["name"] for fact in profile["facts"]]),
-            batching=dataclasses.asdict(batching) | {"training": self.phase.training},
+            batching=dataclasses.asdict(self.run_batching or own_batching) | {"training": self.phase.training},
             phase=self.phase,
             epoch_steps=epoch_steps,
             last_step=last_step,
@@ -301,11 +301,6 @@ class Setup:
         division = Division(own.batch_size, own.accumulation, keeps_iterations or own.accumulation == 1)
         batcher = SubBatcher(limit, own.accumulation if keeps_iterations else 0)
         return dataclasses.replace(self, own_batching=own, run_batching=run, division=division, sub_batcher=batcher)
-
-    def _batching(self) -> Batching:
-        division = self.division
-        length = self.own_batching.length
-        return Batching(division.batch_size, division.accumulation, length, self.origin)
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
