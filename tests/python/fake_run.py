@@ -9,6 +9,7 @@ import weakref
 
 import conftest
 import torch
+from paceline._agreement.batching import Batching
 from paceline._base.backend import (
     Assignment,
     Audit,
@@ -23,10 +24,9 @@ from paceline._base.backend import (
     ReducedFlags,
     StepFlags,
 )
-from paceline._agreement.batching import Batching
-from paceline._state import instances
 from paceline._base.environment import Settings
 from paceline._data.generators import Generators
+from paceline._state import instances
 from paceline._state import state as states
 from paceline._step.session import Session
 from paceline._step.setup import Setup
@@ -70,10 +70,10 @@ def judge(whole, *parts):
         return True
 
     def numbers(values):
-        return torch.tensor([torch.nan if value is None else value for value in values], dtype=torch.float64)
+        return torch.tensor(values, dtype=torch.float64)
 
     if not all(part.entries and part.draws == whole.draws for part in parts) or not any(
-        any(entry[1]) for entry in whole.entries
+        numbers(entry[1]).nan_to_num().any() for entry in whole.entries
     ):
         return AuditResult.UNDECIDED
     if not adds_up(2):

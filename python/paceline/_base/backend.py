@@ -113,11 +113,11 @@ class Audit(NamedTuple):
 
 
 class SketchEntry(NamedTuple):
-    """The fields of `protocol::Sketch::Entry`. None stands for a number that is not finite."""
+    """The fields of `protocol::Sketch::Entry`. NaN stands for any number that is not finite."""
 
     weight: float
-    gradient: list[float | None]
-    buffers: list[float | None]
+    gradient: list[float]
+    buffers: list[float]
 
 
 @dataclasses.dataclass

@@ -30,7 +30,6 @@ from paceline._base.backend import (
     ReducedFlags,
     Rerouted,
     Sketch,
-    SketchEntry,
     StepFlags,
 )
 from paceline._base.environment import Settings
@@ -319,10 +318,7 @@ class LockstepBackend:
         self._worker.report(effect, kind, text, number)
 
     def send_sketch(self, sketch: Sketch) -> None:
-        entries = [
-            SketchEntry(entry.weight, _with_nan(entry.gradient), _with_nan(entry.buffers)) for entry in sketch.entries
-        ]
-        self._worker.send_sketch(dataclasses.replace(sketch, entries=entries))
+        self._worker.send_sketch(sketch)
 
     def send_calibrated(self, task: int, nanoseconds: int) -> None:
         self._worker.send_calibrated(task, nanoseconds)
@@ -396,7 +392,3 @@ def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> s
 
 def _is_scaled(replica: Replica) -> bool:
     return any(scaler.is_enabled() for scaler in replica.scalers)
-
-
-def _with_nan(values: Sequence[float | None]) -> list[float | None]:
-    return [math.nan if value is None else value for value in values]

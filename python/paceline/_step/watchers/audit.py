@@ -338,5 +338,5 @@ def _change(old: torch.Tensor, new: torch.Tensor) -> torch.Tensor:
     return change.nan_to_num(0, 0, 0) * (new != old).any()
 
 
-def _listed(numbers: torch.Tensor) -> list[float | None]:
-    return [number if math.isfinite(number) else None for number in numbers.float().tolist()]
+def _listed(numbers: torch.Tensor) -> list[float]:
+    return [number if math.isfinite(number) else math.nan for number in numbers.float().tolist()]
