@@ -14,13 +14,13 @@ import torch
 from paceline import _compat
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._engines import policy
+from paceline._base.process import warn_once
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._state.schedule_end import stated_end
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
-from paceline._step.update_guard import warn_of_step_outside_loop
 from paceline._worker import Answer, PolicyWorker
 from torch.nn.utils import clip_grad_norm_, clip_grad_value_
 from torch.optim import lr_scheduler
@@ -305,7 +305,7 @@ def test_the_time_alone_ignores_waits(monkeypatch):
 def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):
     """Accelerate's skip_first_batches() makes such a loader."""
     _, _, optimizer, _ = join(monkeypatch, [])
-    warn_of_step_outside_loop.cache_clear()
+    warn_once.cache_clear()
     optimizer.step()
     assert "`paceline run --resume latest`" in caplog.text
 

@@ -8,6 +8,7 @@ from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.windows import MicroBatchLoop
 from paceline._agreement.batching import Batching
 from paceline._base.backend import AuditResult, Effect
+from paceline._base.process import warn_once
 from paceline._data.reader import Reader
 from torch import nn
 from torch.utils.data import DataLoader
@@ -122,7 +123,7 @@ def test_epochs_without_a_loader_end_at_the_same_step_on_a_late_worker(monkeypat
 
 
 def test_epochs_without_a_loader_and_a_length_say_that_they_cannot_skip(caplog):
-    loops._warn_of_unknown_epochs.cache_clear()
+    warn_once.cache_clear()
     FakeRun(lambda _: [8]).train(lambda session: OwnDataLoop(session, 1).set_epoch_steps(None), 1)
     assert "cannot skip finished epochs" in caplog.text
 

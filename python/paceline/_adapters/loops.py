@@ -7,7 +7,6 @@ the session for each window, and yields the window's batches. Read on in `_step/
 from __future__ import annotations
 
 import contextlib
-import functools
 import operator
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
@@ -21,7 +20,7 @@ from paceline._adapters.batch_count import BatchCount
 from paceline._agreement.batching import ask_run
 from paceline._base import advice
 from paceline._base.backend import Effect
-from paceline._base.process import logger
+from paceline._base.process import logger, warn_once
 from paceline._data import stream
 from paceline._data.division import Division, Iteration
 from paceline._data.order import Order
@@ -37,22 +36,6 @@ if TYPE_CHECKING:
 
 _UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
-
-
-@functools.cache  # It warns once.
-def _warn_of_stale_logs() -> None:
-    logger.warning(
-        "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
-        "Write logs and scores under `if paceline.is_main():`"
-    )
-
-
-@functools.cache  # It warns once.
-def _warn_of_unknown_epochs() -> None:
-    logger.warning(
-        "paceline: paceline.epochs() cannot skip finished epochs, because no loader is shared. "
-        "A resumed or restarted script repeats them. Name an epoch's length: paceline.epochs(n, steps=...)"
-    )
 
 
 class _UntrainedLoopWatch:
@@ -194,7 +177,10 @@ class LoaderLoop:
             text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
             session.backend.report(Effect.WAITS, "prefetcher", text)
         if window and window.kind is Kind.DUMMY and not session.settings.is_main_now:
-            _warn_of_stale_logs()
+            warn_once(
+                "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
+                "Write logs and scores under `if paceline.is_main():`"
+            )
         while window:
             if not session.cursor.follows_windows:
                 window = self._align(window)
@@ -348,7 +334,10 @@ class OwnDataLoop:
         session = self._session
         if steps is None:
             if session.settings.is_main_now and not session.setup.epoch_steps:
-                _warn_of_unknown_epochs()
+                warn_once(
+                    "paceline: paceline.epochs() cannot skip finished epochs, because no loader is shared. "
+                    "A resumed or restarted script repeats them. Name an epoch's length: paceline.epochs(n, steps=...)"
+                )
         elif not session.has_joined:
             session.configure(own_epoch_steps=steps, uses_run_epochs=True)
         elif steps != session.setup.epoch_steps:

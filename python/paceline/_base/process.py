@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import logging
 import os
 import re
@@ -22,6 +23,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("paceline")
 
 _INTERRUPTED, _TERMINATED = 130, 143  # Values of paceline/base/exit_code.h.
+
+
+@functools.cache
+def warn_once(text: str) -> None:
+    logger.warning(text)
 
 
 class _Signals:

@@ -20,7 +20,7 @@ from torch.optim import Optimizer
 from paceline import _compat, _compat_huggingface, _patches
 from paceline._base import advice
 from paceline._base.backend import Effect
-from paceline._base.process import logger
+from paceline._base.process import warn_once
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._step.phase import OpenPhase
 from paceline._step.telemetry import SessionState
@@ -187,7 +187,12 @@ class UpdateGuard:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
                 phase.replica.mark_trained()
         elif (phase or session.setup.order) and not session.cursor.is_behind:
-            warn_of_step_outside_loop()
+            warn_once(
+                "paceline: optimizer.step() was called outside the loop over the prepared loader, "
+                "so the workers do not share this training. "
+                "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. "
+                "Instead of skipping batches with another loader, use `paceline run --resume latest`"
+            )
             if not phase or not session.setup.order:
                 return
             if any(parameter.grad is not None for parameter in phase.replica.model.parameters):
@@ -211,14 +216,3 @@ class UpdateGuard:
         if session.setup.order is None and session.step.window.assignment:
             return False
         return not session.step.counts
-
-
-@functools.cache  # It warns once.
-def warn_of_step_outside_loop() -> None:
-    """The script trains without the run."""
-    logger.warning(
-        "paceline: optimizer.step() was called outside the loop over the prepared loader, "
-        "so the workers do not share this training. "
-        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. "
-        "Instead of skipping batches with another loader, use `paceline run --resume latest`"
-    )
