@@ -73,6 +73,18 @@ TEST(Text, TheNearestWordIsOffered) {
   EXPECT_EQ(nearest("train", words), "") << "an error must not suggest the word that it refuses";
 }
 
+TEST(Text, ListsAndCountsReadAsWords) {
+  const std::vector<std::string> names{"a", "b", "c"};
+  EXPECT_EQ(join_first(names, 3), "a, b, c");
+  EXPECT_EQ(join_first(names, 2), "a, b and 1 more");
+  EXPECT_EQ(join_each(std::vector{2, 3}, " x "), "2 x 3");
+  EXPECT_EQ(join_each(split(" a,,b ", ','), "|", trim), "a||b");
+  EXPECT_EQ(counted(0, "row"), "0 rows");
+  EXPECT_EQ(counted(1, "row"), "1 row");
+  EXPECT_EQ(padded("ab", 3), "ab ");
+  EXPECT_EQ(padded("ab", 1), "a");
+}
+
 TEST(Text, SplitKeepsEmptyParts) {
   EXPECT_EQ(split("a,,b", ',').size(), 3U);
   EXPECT_EQ(split("", ',').size(), 1U);

@@ -51,6 +51,20 @@ std::string join(std::span<const std::string> parts, std::string_view between) {
   return out;
 }
 
+std::string join_first(std::span<const std::string> names, std::size_t max_named) {
+  if (names.size() <= max_named) return join(names);
+  return cat(join(names.first(max_named)), " and ", names.size() - max_named, " more");
+}
+
+std::string counted(std::uint64_t count, std::string_view noun) {
+  return cat(count, " ", noun, count == 1 ? "" : "s");
+}
+
+std::string padded(std::string text, std::size_t width) {
+  text.resize(width, ' ');
+  return text;
+}
+
 std::vector<std::string_view> split(std::string_view text, char at) {
   std::vector<std::string_view> parts;
   while (true) {

@@ -3,6 +3,7 @@
 #include <charconv>
 #include <concepts>
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <span>
 #include <string>
@@ -54,6 +55,21 @@ std::string cat(const Parts&... parts) {
 
 // Returns "a, b, c".
 std::string join(std::span<const std::string> parts, std::string_view between = ", ");
+// Returns "a, b and 3 more".
+std::string join_first(std::span<const std::string> names, std::size_t max_named);
+
+// Joins what `show` returns for each item. That may be anything that cat() takes.
+template <typename Items, typename Show = std::identity>
+std::string join_each(const Items& items, std::string_view between, Show show = {}) {
+  std::vector<std::string> parts;
+  for (const auto& item : items) parts.push_back(cat(show(item)));
+  return join(parts, between);
+}
+
+// Returns "1 row" or "3 rows".
+std::string counted(std::uint64_t count, std::string_view noun);
+// Appends spaces to the text, or cuts it, so that it has `width` bytes.
+std::string padded(std::string text, std::size_t width);
 
 std::vector<std::string_view> split(std::string_view text, char at);
 std::string_view trim(std::string_view text);

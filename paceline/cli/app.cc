@@ -65,11 +65,6 @@ std::string take(const std::string& text, std::vector<std::string>& values) {
 
 // ---- help ----
 
-std::string padded(std::string text, std::size_t width) {
-  text.resize(width, ' ');
-  return text;
-}
-
 // A newcomer reads about the commands that train. The other groups only name their commands.
 std::string help_of_all(const std::vector<Command>& commands) {
   std::string train;

@@ -78,10 +78,6 @@ Result<Preview> make_preview(const store::RunSpec& config) {
   return preview;
 }
 
-std::string count(std::uint64_t number, std::string_view noun) {
-  return cat(number, " ", noun, number == 1 ? "" : "s");
-}
-
 std::string describe_model_and_data(const store::RunSpec& config, const Preview& preview) {
   if (!preview.data) {
     return cat("program     ", config.model.program, ", with its own model and data\n",
@@ -107,8 +103,8 @@ std::string describe_model_and_data(const store::RunSpec& config, const Preview&
 
 std::string describe(const store::RunSpec& config, const Preview& preview) {
   std::string out;
-  out += cat("processes   1 coordinator, ", count(config.cluster.servers, "server"), ", ",
-             count(config.cluster.workers, "worker"),
+  out += cat("processes   1 coordinator, ", counted(config.cluster.servers, "server"), ", ",
+             counted(config.cluster.workers, "worker"),
              config.train.evaluate ? ", 1 evaluator" : ", no evaluator", "\n");
   out += describe_model_and_data(config, preview);
   out += cat("policy      ", config.sync.policy, "\n",

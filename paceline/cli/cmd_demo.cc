@@ -192,8 +192,7 @@ Status run_demo(const DemoArgs& args) {
   for (const DemoRun& run : runs) {
     constexpr std::size_t kTitleWidth = 26;
     const std::string number = cat(results.size() + 1);
-    std::string title = cat(number, "/", runs.size(), " ", run.label);
-    title.resize(kTitleWidth, ' ');
+    const std::string title = padded(cat(number, "/", runs.size(), " ", run.label), kTitleWidth);
     const auto result = train_for_demo(run, config, *folder / number, title);
     if (!result) return fail(result.error());
     results.push_back(*result);

@@ -163,19 +163,15 @@ std::string pattern_of(const std::vector<std::uint32_t>& partitions) {
   if (partitions.size() == 1) return cat("partition-", partitions.front(), "-*.npy");
   if (partitions.size() > 2 && partitions.back() - partitions.front() + 1 == partitions.size())
     return cat("partition-{", partitions.front(), "..", partitions.back(), "}-*.npy");
-  std::vector<std::string> numbers;
-  for (const std::uint32_t index : partitions) numbers.push_back(cat(index));
-  return cat("partition-{", join(numbers, ","), "}-*.npy");
+  return cat("partition-{", join_each(partitions, ","), "}-*.npy");
 }
 
 std::string table_of(const Placement& plan) {
   std::string text = "  host  size      partitions\n";
   for (std::size_t host = 0; host < plan.hosts.size(); ++host) {
-    std::string line = cat("  ", host);
-    line.resize(8, ' ');
-    line += bytes_text(static_cast<double>(plan.hosts[host].bytes));
-    line.resize(18, ' ');
-    text += cat(line, pattern_of(plan.hosts[host].partitions), "\n");
+    const std::string size = bytes_text(static_cast<double>(plan.hosts[host].bytes));
+    text += cat(padded(cat("  ", host), 8), padded(size, 10),
+                pattern_of(plan.hosts[host].partitions), "\n");
   }
   return text;
 }
@@ -214,11 +210,10 @@ std::string plan_text(const trainers::Manifest& manifest, const Placement& plan)
   std::uint64_t bytes = 0;
   for (const trainers::Part& part : manifest.partitions)
     bytes += trainers::bytes_of(part, manifest.schema);
-  return cat(plan.folder, " has ", trainers::counted(manifest.partitions.size(), "partition"),
-             " with ", trainers::counted(manifest.training_set().rows, "training sample"), " (",
+  return cat(plan.folder, " has ", counted(manifest.partitions.size(), "partition"), " with ",
+             counted(manifest.training_set().rows, "training sample"), " (",
              bytes_text(static_cast<double>(bytes)), ").\n\nWith ",
-             trainers::counted(plan.hosts.size(), "host"), " and ",
-             trainers::counted(plan.stragglers, "straggler"),
+             counted(plan.hosts.size(), "host"), " and ", counted(plan.stragglers, "straggler"),
              ", each host needs manifest.json, validation-*.npy and:\n", table_of(plan), "\n",
              commands_of(plan));
 }

@@ -64,7 +64,7 @@ Presence presence_of(const Host& host, bool is_leader, Reports& reports, const O
 
 std::string news_of(const Host* before, const Host& host, bool leads) {
   const std::uint32_t workers = host.offer.workers;
-  if (before == nullptr) return cat(" joins with ", workers, workers == 1 ? " worker" : " workers");
+  if (before == nullptr) return cat(" joins with ", counted(workers, "worker"));
   if (before->presence == host.presence) return {};
   switch (host.presence) {
     case Presence::Active:

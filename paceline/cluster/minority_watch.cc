@@ -52,11 +52,8 @@ std::string MinorityWatch::cause(const std::vector<HostId>& silent) const {
   }
   const std::string self = map.find(parts_.self)->offer.name;
   if (names.empty()) return cat(self, " finds no machine that can lead the run");
-  const std::size_t count = names.size();
-  names.resize(std::min(count, kMaxNamed));
-  return cat(self, " cannot reach a majority of the run's machines: ", join(names),
-             count > kMaxNamed ? cat(" and ", count - kMaxNamed, " more") : "",
-             count == 1 ? " does" : " do", " not answer");
+  return cat(self, " cannot reach a majority of the run's machines: ", join_first(names, kMaxNamed),
+             names.size() == 1 ? " does" : " do", " not answer");
 }
 
 std::string MinorityWatch::advice() const {

@@ -198,9 +198,8 @@ void Planner::follow_plan(ClusterMap& map, bool needs_generation) {
   const char* const remark = map.shards.size() < wanted_shards(parts_.options)
                                  ? ", because the model cannot be cut into more shards"
                                  : "";
-  parts_.turn.notify(cat("the run now has ", map.shards.size(),
-                         map.shards.size() == 1 ? " server on " : " servers on ", join(names),
-                         remark));
+  parts_.turn.notify(
+      cat("the run now has ", counted(map.shards.size(), "server"), " on ", join(names), remark));
 }
 
 void Planner::watch_coordinator(ClusterMap& map) {

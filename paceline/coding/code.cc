@@ -9,11 +9,7 @@
 namespace paceline::coding {
 namespace {
 
-std::string list_of(Survivors survivors) {
-  std::string out;
-  for (const std::uint32_t worker : survivors) out += cat(out.empty() ? "" : ", ", worker);
-  return cat("{", out, "}");
-}
+std::string list_of(Survivors survivors) { return cat("{", join_each(survivors, ", "), "}"); }
 
 }  // namespace
 

@@ -36,11 +36,7 @@ std::string text_with_fix(const Alert& alert) {
 
 std::string name_partitions(std::span<const std::string> names) {
   constexpr std::size_t kMaxNamed = 24;
-  const auto named = names.first(std::min(names.size(), kMaxNamed));
-  const std::size_t more = names.size() - named.size();
-  return cat(names.size() == 1 ? "partition " : "partitions ",
-             join(std::vector(named.begin(), named.end())),
-             more > 0 ? cat(" and ", more, " more") : "");
+  return cat(names.size() == 1 ? "partition " : "partitions ", join_first(names, kMaxNamed));
 }
 
 std::string name_partitions(std::span<const std::uint32_t> partitions) {

@@ -89,8 +89,8 @@ MemoryNeed memory_need(const HostLoad& load) {
 Result<std::string> judge_memory(const HostLoad& load, const MemoryRoom& room) {
   const MemoryNeed need = memory_need(load);
   const auto text = [](std::uint64_t bytes) { return bytes_text(static_cast<double>(bytes)); };
-  const std::string who = cat(load.workers, load.workers == 1 ? " worker" : " workers", " with ",
-                              load.parameters, " parameters");
+  const std::string who =
+      cat(counted(load.workers, "worker"), " with ", load.parameters, " parameters");
   if (room.total > 0 && need.minimum > room.total) {
     return fail(Code::Refused,
                 cat("this machine needs at least ", text(need.minimum), " of memory for ", who,

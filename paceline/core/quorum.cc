@@ -66,7 +66,7 @@ bool Quorum::is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready) 
       now.starting == 0 ? ""
                         : cat(", ", now.starting, now.starting == 1 ? " is" : " are", " starting"));
   const std::uint32_t missing = options_.machines - now.ready;
-  const std::string wanted = cat(missing, missing == 1 ? " more machine" : " more machines");
+  const std::string wanted = counted(missing, "more machine");
   if (waited >= options_.timeout) {
     failure_ = {ExitCode::Failed,
                 cat("the run has waited ", fixed(to_seconds(waited), 0), " s for ", wanted, " (",

@@ -221,9 +221,7 @@ std::string drawn(const GradientCode& code) {
   for (std::uint32_t w = 0; w < shape.workers; ++w) {
     std::string row(shape.partitions, '.');
     for (const std::uint32_t p : code.partitions_of(w)) row[p] = '#';
-    std::string name = cat("  worker ", w);
-    name.resize(12, ' ');
-    out += cat(name, row, "\n");
+    out += cat(padded(cat("  worker ", w), 12), row, "\n");
   }
   return out;
 }

@@ -152,8 +152,7 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
     for (const std::string& notice : preparation_report(config.data, *manifest)) notify(notice);
     for (const std::string& notice : holdings_report(config)) notify(notice);
   }
-  const std::string workers =
-      cat(config.cluster.workers, config.cluster.workers == 1 ? " worker" : " workers");
+  const std::string workers = counted(config.cluster.workers, "worker");
   if (const auto& admission = hosting.admission) {
     notify(cat("joined the run ", admission->run, " at ", admission->address, " with ", workers,
                "; their output is in ", (folder.path / "logs").string()));
@@ -161,8 +160,7 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
   } else if (!config.is_script()) {
     const std::string& code = config.code.scheme;
     notify(cat(config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ", workers, ", ",
-               config.cluster.servers, config.cluster.servers == 1 ? " server; " : " servers; ",
-               folder.path.string()));
+               counted(config.cluster.servers, "server"), "; ", folder.path.string()));
   }
   announce_page(hosting.page);
 }

@@ -339,9 +339,7 @@ std::vector<std::string> program_with_arguments(const store::RunSpec& spec) {
 }
 
 std::string program_words(const store::RunSpec& spec) {
-  std::vector<std::string> words = program_with_arguments(spec);
-  for (std::string& word : words) word = launch::quoted(word);
-  return join(words, " ");
+  return join_each(program_with_arguments(spec), " ", launch::quoted);
 }
 
 std::string input_words(const store::RunSpec& spec) {

@@ -242,8 +242,8 @@ std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
   constexpr std::size_t kListWidth = 24;
   constexpr std::size_t kWarningWidth = 400;  // A warning names many columns or files.
   const std::string sample = manifest.schema.image ? "image" : "row";
-  std::string text = cat(trainers::counted(manifest.training_set().rows, "training " + sample),
-                         ", ", trainers::counted(manifest.validation.rows, "validation " + sample));
+  std::string text = cat(counted(manifest.training_set().rows, "training " + sample), ", ",
+                         counted(manifest.validation.rows, "validation " + sample));
   const bool is_random = data.validation_path.empty() && !trainers::is_prepared(data.path);
   if (is_random && !manifest.schema.image && manifest.validation.rows > 0)
     text += " (chosen at random; for a time series, give later rows with --validation FILE)";

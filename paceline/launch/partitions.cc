@@ -67,7 +67,7 @@ Status check_holdings(const store::RunSpec& spec, Workers workers) {
   if (!data) return fail(data.error());
   if (const std::size_t count = data->manifest.partitions.size(); count != spec.data.partitions) {
     return fail(Code::InvalidArgument,
-                cat(spec.data.path, " has ", trainers::counted(count, "partition"),
+                cat(spec.data.path, " has ", counted(count, "partition"),
                     ", but the run has data.partitions = ", spec.data.partitions),
                 "all machines need the same manifest.json from `paceline partition`",
                 "data.partitions");

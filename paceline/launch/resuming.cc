@@ -104,7 +104,7 @@ void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::
       names.insert(name);
   }
   if (names.empty()) return;
-  notify(cat(join(std::vector(names.begin(), names.end()), " or "),
+  notify(cat(join_each(names, " or "),
              " may have a newer checkpoint than this machine. To use it, resume there. After --on, "
              "type `paceline fetch ",
              store::name_of_run(run), "`, and then resume that run"));

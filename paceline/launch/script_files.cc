@@ -14,6 +14,8 @@
 namespace paceline::launch {
 namespace {
 
+constexpr std::size_t kMaxNamedFiles = 3;
+
 struct SavedFile {
   std::filesystem::path path;
   std::string kind;  // "main", "other" or "stale"
@@ -56,14 +58,6 @@ std::string short_path(const std::filesystem::path& path) {
   return below.empty() || *below.begin() == ".." ? path.string() : below.string();
 }
 
-std::string first_names(std::vector<std::string> names) {
-  constexpr std::size_t kMaxNames = 3;
-  const std::size_t count = names.size();
-  if (count <= kMaxNames) return join(names);
-  names.resize(kMaxNames);
-  return cat(join(names), " and ", count - kMaxNames, " more");
-}
-
 }  // namespace
 
 std::vector<std::string> set_aside_copies(const store::RunFolder& run, bool has_main_first) {
@@ -103,7 +97,7 @@ std::vector<std::string> set_aside_copies(const store::RunFolder& run, bool has_
   }
   if (!renamed.empty()) {
     lines.push_back(cat("renamed files that may have other weights than the main worker's: ",
-                        first_names(renamed)));
+                        join_first(renamed, kMaxNamedFiles)));
   }
   return lines;
 }
@@ -124,7 +118,7 @@ std::string main_files_text(const store::RunFolder& run) {
   for (const SavedFile& file : files) {
     if (!is_in_listed_folder(file.path)) names.push_back(short_path(file.path));
   }
-  return first_names(names);
+  return join_first(names, kMaxNamedFiles);
 }
 
 }  // namespace paceline::launch

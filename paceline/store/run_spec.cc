@@ -104,9 +104,7 @@ std::string print(T value) {
 }
 template <typename T>
 std::string print(const std::vector<T>& values) {
-  std::vector<std::string> parts;
-  for (const T& value : values) parts.push_back(print(value));
-  return cat("[", join(parts), "]");
+  return cat("[", join_each(values, ", ", [](const T& value) { return print(value); }), "]");
 }
 template <typename T>
 std::string print(const std::optional<T>& value) {  // It returns nothing if the key is not set.
@@ -506,9 +504,9 @@ Status check_cluster(const RunSpec& config) {
   }
   for (const std::string_view topic : split(cluster.accept_difference, ',')) {
     if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
-    const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
     return wrong(cat("the run compares nothing that is called '", topic, "'"),
-                 cat("use some of these: ", join(topics, ",")), "cluster.accept_difference");
+                 cat("use some of these: ", join_each(core::kTopics, ",")),
+                 "cluster.accept_difference");
   }
   return {};
 }

@@ -17,9 +17,7 @@ namespace paceline::launch {
 
 // Any text may come from a peer or from a foreign run folder.
 void print(std::string_view text) {
-  std::vector<std::string> lines;
-  for (const std::string_view line : split(text, '\n')) lines.push_back(printable(line));
-  std::fputs(join(lines, "\n").c_str(), stdout);
+  std::fputs(join_each(split(text, '\n'), "\n", printable).c_str(), stdout);
 }
 
 std::string wrapped(std::string_view text, std::size_t indent) {

@@ -131,8 +131,7 @@ std::string copies_words(const Json& status) {
   std::uint64_t fewest = whole_number(partitions.front(), "copies");
   for (const Json& partition : partitions)
     fewest = std::min(fewest, whole_number(partition, "copies"));
-  return cat(partitions.size(), " partitions, the rarest on ", fewest,
-             fewest == 1 ? " host" : " hosts");
+  return cat(partitions.size(), " partitions, the rarest on ", counted(fewest, "host"));
 }
 
 // Partitions with the same hosts share a row. The rows with the fewest copies come first.
@@ -177,9 +176,8 @@ std::string partitions_table(const Json& status) {
 std::string machines_table(const Json& status) {
   if (list(status, "hosts").size() < 2) return {};
   const auto numbers = [](const Json& host, const char* name) -> std::string {
-    std::vector<std::string> words;
-    for (const Json& each : list(host, name)) words.push_back(each.is_number() ? each.dump() : "?");
-    return words.empty() ? "-" : join(words, ",");
+    const auto show = [](const Json& each) { return each.is_number() ? each.dump() : "?"; };
+    return list(host, name).empty() ? "-" : join_each(list(host, name), ",", show);
   };
   Table table({{"machine", Table::Align::Right},
                {"name"},
@@ -498,11 +496,9 @@ std::string progress_line(const Json& status) {
 
 std::string status_report(const Json& status) {
   std::string report;
-  const auto line = [&](std::string label, std::vector<std::string> parts) {
-    label += ':';
-    label.resize(12, ' ');
+  const auto line = [&](const std::string& label, std::vector<std::string> parts) {
     const std::string words = joined_words(std::move(parts), ", ");
-    if (!words.empty()) report += cat(label, printable(words), "\n");
+    if (!words.empty()) report += cat(padded(label + ":", 12), printable(words), "\n");
   };
   std::vector<std::string> metrics;
   for (const auto& [name, value] : field(status, "metrics").items()) {

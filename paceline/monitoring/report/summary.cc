@@ -299,7 +299,7 @@ std::string audits_text(const core::RunStats& stats) {
   const core::AuditStats audits = stats.lockstep ? stats.lockstep->audits : core::AuditStats{};
   if (audits.passed + audits.failed == 0) return "";
   if (audits.passed == 0 && !audits.shared) return "batches not split after an audit";
-  std::string text = cat(audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
+  std::string text = cat(counted(audits.passed, "audit"), " passed");
   if (audits.tolerance >= 0.01) text += cat(" within ", fixed(100 * audits.tolerance, 0), "%");
   if (audits.failed > 0) text += cat(", ", audits.failed, " failed");
   if (audits.failed == 0 && audits.shared) text += cat(", up to step ", audits.shared->begin);
@@ -355,10 +355,10 @@ std::string work_text(const core::RunStats& stats, const Json& status) {
       static_cast<double>(counts.applied - std::min(counts.before, counts.applied));
   const double batches_per_step = std::max(1.0, number(status, "batches_per_step").value_or(1));
   // A worker's steps count when its round ends, so a short run may know none.
-  std::string line = cat(fixed(stats.lockstep ? batches / batches_per_step : batches, 0), " in ",
-                         fixed(script_seconds(stats), 1), "s, ",
-                         active > 0 && active < workers ? cat(active, " of ") : "", workers,
-                         workers == 1 ? " worker" : " workers");
+  std::string line =
+      cat(fixed(stats.lockstep ? batches / batches_per_step : batches, 0), " in ",
+          fixed(script_seconds(stats), 1), "s, ",
+          active > 0 && active < workers ? cat(active, " of ") : "", counted(workers, "worker"));
   if (counts.again.all() > 0) line += cat(", ", counts.again.all(), " repeated");
   if (counts.skipped > 0) line += cat(", ", counts.skipped, " skipped");
   return line;
@@ -401,10 +401,9 @@ Json time_json(const core::RunTimes& times) {
           {"text", is_poor && !causes.empty() ? Json(line) : Json()}};
 }
 
-void add_line(std::vector<std::string>& lines, std::string label, const std::string& words) {
+void add_line(std::vector<std::string>& lines, const char* label, const std::string& words) {
   constexpr std::size_t kLabelWidth = 10;
-  label.resize(kLabelWidth, ' ');
-  if (!words.empty()) lines.push_back(label + words);
+  if (!words.empty()) lines.push_back(padded(label, kLabelWidth) + words);
 }
 
 // A reason that follows from the way of training, such as merging, is expected. It continues the

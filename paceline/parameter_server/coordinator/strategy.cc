@@ -62,7 +62,7 @@ Status Strategy::check(const protocol::Join& join) const {
   const std::uint32_t count = partitions_in(join.partitions);
   const bool is_script = options_.stream_unit == StreamUnit::Batches;
   if (partitions_ && count != *partitions_) {
-    const std::string has = cat("its data has ", count, count == 1 ? " partition" : " partitions");
+    const std::string has = cat("its data has ", counted(count, "partition"));
     if (is_script) {
       return fail(Code::InvalidArgument, cat(has, ", but the run's has ", *partitions_),
                   "all scripts of a run must call paceline.partitioned() for the same data set");

@@ -340,11 +340,7 @@ Status check_labels(std::span<const std::uint8_t> labels, std::int64_t classes) 
                                     " but there are ", classes, " classes"));
 }
 
-std::string sizes_text(std::span<const std::uint32_t> sizes) {
-  std::vector<std::string> texts;
-  for (const std::uint32_t size : sizes) texts.push_back(cat(size));
-  return join(texts, " x ");
-}
+std::string sizes_text(std::span<const std::uint32_t> sizes) { return join_each(sizes, " x "); }
 
 Status load_idx(const DataSource& source, const std::string& folder,
                 const std::vector<DataFile>& files, Dataset& into) {
@@ -486,9 +482,7 @@ Result<Examples> load_examples(std::string_view name, const std::string& path, S
 
 std::string describe_inputs(const DataSource& source) {
   const auto list = [](const std::vector<float>& values) {
-    std::vector<std::string> texts;
-    for (const float value : values) texts.push_back(fixed(static_cast<double>(value), 4));
-    return cat("[", join(texts), "]");
+    return cat("[", join_each(values, ", ", [](double value) { return fixed(value, 4); }), "]");
   };
   return cat("(pixel / 255 - mean) / deviation, by channel: mean = ", list(source.mean),
              ", deviation = ", list(source.deviation), "; float32 [n, ", source.shape.channels,

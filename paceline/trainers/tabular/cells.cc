@@ -48,8 +48,4 @@ void CellCount::add(const RowReader& rows, std::size_t column) {
       cat(quoted_cell(rows.text(column)), " at ", as_utf8(place.substr(place.rfind('/') + 1)));
 }
 
-std::string counted(std::uint64_t count, std::string_view noun) {
-  return cat(count, " ", noun, count == 1 ? "" : "s");
-}
-
 }  // namespace paceline::trainers

@@ -40,7 +40,4 @@ struct CellCount {
   void add(const RowReader& rows, std::size_t column);
 };
 
-// Returns "1 cell" or "2 cells".
-std::string counted(std::uint64_t count, std::string_view noun);
-
 }  // namespace paceline::trainers

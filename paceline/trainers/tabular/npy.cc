@@ -171,9 +171,7 @@ std::span<const std::byte> NpyArray::row(std::uint64_t row) const {
 }
 
 std::string shape_text(std::span<const std::uint64_t> shape) {
-  std::vector<std::string> sides;
-  for (const std::uint64_t side : shape) sides.push_back(cat(side));
-  return cat("(", join(sides), shape.size() == 1 ? ",)" : ")");
+  return cat("(", join_each(shape, ", "), shape.size() == 1 ? ",)" : ")");
 }
 
 std::string npy_header(std::string_view dtype, std::span<const std::uint64_t> shape) {

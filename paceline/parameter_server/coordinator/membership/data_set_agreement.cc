@@ -20,10 +20,8 @@ std::string quoted_name(const std::string& name) { return cat("'", printable(nam
 
 std::string list_of_names(std::span<const std::string> names) {
   constexpr std::size_t kMaxNames = 8;
-  std::vector<std::string> shown;
-  for (const std::string& name : names.first(std::min(names.size(), kMaxNames)))
-    shown.push_back(quoted_name(name));
-  return cat(join(shown), names.size() > kMaxNames ? ", ..." : "");
+  const auto shown = names.first(std::min(names.size(), kMaxNames));
+  return cat(join_each(shown, ", ", quoted_name), names.size() > kMaxNames ? ", ..." : "");
 }
 
 std::optional<std::uint32_t> place_in(const protocol::DataPartitions& set,
