@@ -16,6 +16,8 @@
 namespace paceline::launch {
 namespace {
 
+using monitoring::json_line;
+
 void say(const std::string& text) {
   std::fputs(cat("paceline: ", printable(text), "\n").c_str(), stderr);
 }
@@ -85,9 +87,9 @@ class JsonPredictions final : public PredictionFormat {
       : schema_(schema), request_(request) {}
 
   std::string begin(bool) const override {
-    return cat("{\"run\": ", text_of(request_.run.name()),
-               ", \"target\": ", text_of(schema_.target.name),
-               ", \"labels\": ", schema_.is_regression() ? "null" : text_of(schema_.labels),
+    return cat("{\"run\": ", json_line(request_.run.name()),
+               ", \"target\": ", json_line(schema_.target.name),
+               ", \"labels\": ", schema_.is_regression() ? "null" : json_line(schema_.labels),
                ", \"predictions\": [");
   }
 
@@ -100,21 +102,17 @@ class JsonPredictions final : public PredictionFormat {
       if (!prediction.file.empty()) json["file"] = prediction.file;
       if (request_.probabilities) json["probabilities"] = prediction.probabilities;
     }
-    return cat(is_first ? "\n" : ",\n", text_of(json));
+    return cat(is_first ? "\n" : ",\n", json_line(json));
   }
 
   // The output stays one JSON value if an error interrupts the predictions.
   std::string end(const Status& outcome) const override {
     if (outcome) return "\n]}\n";
-    return cat("\n], \"error\": ", text_of(monitoring::error_json(outcome.error())["error"]),
+    return cat("\n], \"error\": ", json_line(monitoring::error_json(outcome.error())["error"]),
                "}\n");
   }
 
  private:
-  static std::string text_of(const monitoring::Json& json) {
-    return json.dump(-1, ' ', false, monitoring::Json::error_handler_t::replace);
-  }
-
   const trainers::Schema& schema_;
   const PredictRequest& request_;
 };

@@ -281,16 +281,14 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
 }
 
 std::string absence_words(const WorkerGroup& group) {
-  const auto some = [&](std::size_t count, const char* one, const char* many) -> std::string {
+  const auto some = [&](std::size_t count, const char* state) -> std::string {
     if (count == 0) return {};
-    return count == group.workers ? one : cat(count, " ", count == 1 ? one : many);
+    return count == group.workers ? state : cat(count, " ", state);
   };
-  return joined_words(
-      {some(group.unready, "not ready", "not ready"), some(group.gone, "away", "away"),
-       some(group.idle, "idle", "idle"), some(group.late, "late", "late"),
-       some(group.catching_up, "catching up", "catching up"),
-       some(group.unknown, "unknown", "unknown")},
-      ", ");
+  return joined_words({some(group.unready, "not ready"), some(group.gone, "away"),
+                       some(group.idle, "idle"), some(group.late, "late"),
+                       some(group.catching_up, "catching up"), some(group.unknown, "unknown")},
+                      ", ");
 }
 
 // ---- the block ----
