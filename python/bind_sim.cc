@@ -1,6 +1,5 @@
 #include <atomic>
 #include <chrono>
-#include <functional>
 #include <future>
 #include <optional>
 #include <sstream>

@@ -1,7 +1,6 @@
 // `paceline run` trains a PyTorch script.
 
 #include <optional>
-#include <string>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"

@@ -3,7 +3,6 @@
 #include <optional>
 
 #include "paceline/monitoring/report/json_field.h"
-#include "paceline/monitoring/report/report.h"
 #include "paceline/monitoring/report/summary.h"
 
 namespace paceline::cli {

@@ -1,8 +1,5 @@
 #include "paceline/cluster/minority_watch.h"
 
-#include <algorithm>
-#include <utility>
-
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"
 

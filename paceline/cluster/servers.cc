@@ -1,8 +1,6 @@
 #include "paceline/cluster/servers.h"
 
 #include <algorithm>
-#include <chrono>
-#include <utility>
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/placement.h"

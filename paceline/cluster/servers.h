@@ -1,9 +1,7 @@
 #pragma once
 
-#include <cstdint>
 #include <map>
 #include <optional>
-#include <vector>
 
 #include "paceline/cluster/parts.h"
 #include "paceline/cluster/restarts.h"

@@ -1,7 +1,6 @@
 #include "paceline/cluster/shard_planner.h"
 
 #include <algorithm>
-#include <chrono>
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/hosts.h"

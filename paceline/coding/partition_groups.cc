@@ -1,7 +1,6 @@
 #include "paceline/coding/partition_groups.h"
 
 #include <algorithm>
-#include <functional>
 #include <map>
 #include <numeric>
 #include <tuple>

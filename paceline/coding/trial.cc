@@ -9,7 +9,6 @@
 #include "paceline/coding/frames.h"
 #include "paceline/coding/layered.h"
 #include "paceline/coding/low_rank_options.h"
-#include "paceline/coding/sketch.h"
 #include "paceline/coding/survivor_sets.h"
 
 namespace paceline::coding {

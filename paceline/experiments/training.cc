@@ -6,7 +6,6 @@
 #include <future>
 #include <span>
 #include <system_error>
-#include <thread>
 #include <utility>
 
 #include "paceline/base/text.h"

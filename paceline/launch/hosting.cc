@@ -29,7 +29,6 @@
 #include "paceline/os/cores.h"
 #include "paceline/os/file.h"
 #include "paceline/os/interfaces.h"
-#include "paceline/os/machine.h"
 #include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/runtime/port.h"

@@ -14,7 +14,6 @@
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/images/image.h"
-#include "paceline/trainers/tabular/cells.h"
 
 namespace paceline::launch {
 namespace {

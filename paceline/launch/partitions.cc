@@ -9,7 +9,6 @@
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/prepared/part_files.h"
 #include "paceline/trainers/prepared/prepare.h"
-#include "paceline/trainers/tabular/cells.h"
 
 namespace paceline::launch {
 namespace {

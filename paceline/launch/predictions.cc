@@ -2,7 +2,6 @@
 
 #include <charconv>
 #include <cstdio>
-#include <memory>
 #include <utility>
 
 #include "paceline/base/printable.h"

@@ -1,6 +1,5 @@
 #include "paceline/launch/starting.h"
 
-#include <optional>
 #include <string>
 #include <utility>
 

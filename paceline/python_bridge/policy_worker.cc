@@ -6,7 +6,6 @@
 #include "paceline/parameter_server/data_set.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/python_bridge/description.h"
-#include "paceline/runtime/job.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"

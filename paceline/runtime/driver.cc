@@ -5,7 +5,6 @@
 #include <new>
 #include <utility>
 
-#include "paceline/base/copy.h"
 #include "paceline/base/text.h"
 #include "paceline/lockstep/replica.h"
 #include "paceline/parameter_server/push/push.h"

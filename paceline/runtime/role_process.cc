@@ -9,7 +9,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/coordinator_keeper.h"
-#include "paceline/core/agreement.h"
 #include "paceline/core/leased.h"
 #include "paceline/lockstep/coordinator/coordinator.h"
 #include "paceline/lockstep/exchange/aggregator.h"

@@ -1,7 +1,6 @@
 #include "paceline/runtime/telemetry.h"
 
 #include <algorithm>
-#include <cstdint>
 #include <iterator>
 #include <utility>
 

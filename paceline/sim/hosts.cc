@@ -1,7 +1,6 @@
 #include "paceline/sim/hosts.h"
 
 #include <algorithm>
-#include <iterator>
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/coordinator_keeper.h"

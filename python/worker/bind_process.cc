@@ -7,11 +7,9 @@
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/os/self.h"
 #include "paceline/runtime/job.h"
-#include "paceline/runtime/role_process.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/telemetry.h"
 #include "paceline/runtime/watchdog.h"
-#include "paceline/store/checkpoint.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {

@@ -1,6 +1,5 @@
 #include "paceline/monitoring/report/outdated.h"
 
-#include <algorithm>
 #include <vector>
 
 #include "paceline/base/text.h"

@@ -1,9 +1,7 @@
 #pragma once
 
 #include <map>
-#include <optional>
 #include <set>
-#include <string>
 
 #include "paceline/core/machines.h"
 #include "paceline/core/run_stats.h"

@@ -5,7 +5,6 @@
 #include <map>
 #include <memory>
 #include <optional>
-#include <string>
 
 #include "paceline/core/rejoin_wait.h"
 #include "paceline/parameter_server/coordinator/checkpointer.h"

@@ -1,7 +1,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/base/text.h"
 #include "paceline/parameter_server/push/model_trainer.h"
 #include "paceline/sim/parameter_server/cluster.h"
 

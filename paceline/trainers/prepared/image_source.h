@@ -6,7 +6,6 @@
 #include <optional>
 #include <span>
 #include <string>
-#include <vector>
 
 #include "paceline/base/result.h"
 #include "paceline/trainers/tabular/npy.h"
