@@ -95,10 +95,9 @@ experiments::Training training_of(const launch::ConfigArgs& args) {
   }
   auto training = experiments::training_of(*loaded, args, [](const store::RunSpec& its) {
     return Result<experiments::MakeSources>(
-        fail(Code::InvalidArgument,
-             cat(its.model.name, " needs LibTorch, which the simulator in Python lacks"),
-             "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",
-             "model.name"));
+        invalid(cat(its.model.name, " needs LibTorch, which the simulator in Python lacks"),
+                "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",
+                "model.name"));
   });
   return value_of(std::move(training));
 }

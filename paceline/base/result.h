@@ -46,6 +46,11 @@ inline tl::unexpected<Error> fail(Code code, std::string what, std::string fix =
   return tl::unexpected<Error>(Error{code, std::move(what), std::move(fix), std::move(where)});
 }
 inline tl::unexpected<Error> fail(Error error) { return tl::unexpected<Error>(std::move(error)); }
+// Fails with InvalidArgument.
+inline tl::unexpected<Error> invalid(std::string what, std::string fix = {},
+                                     std::string where = {}) {
+  return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(where));
+}
 // Blames the error on another place, such as the option that has caused it.
 inline tl::unexpected<Error> fail_at(const Error& error, std::string where) {
   return fail(error.code, error.what, error.fix, std::move(where));

@@ -131,8 +131,7 @@ Error unknown_command(const std::vector<Command>& commands, const std::string& w
 }
 
 Status misuse(const Command& command, std::string what, std::string where) {
-  return fail(Code::InvalidArgument, std::move(what),
-              cat("see: paceline ", command.name, " --help"), std::move(where));
+  return invalid(std::move(what), cat("see: paceline ", command.name, " --help"), std::move(where));
 }
 
 // Returns the option that the user most likely meant, or an empty string.
@@ -150,11 +149,10 @@ Status unexpected_word(const Command& command, const std::string& word) {
   if (!is_option_name(word)) return misuse(command, "nothing more is expected here", word);
   const std::string name = word.substr(0, word.find('='));
   if (name == "--help" || option_for(command, name, {}))
-    return fail(Code::InvalidArgument, "this option comes too late", "put it before '--'", name);
+    return invalid("this option comes too late", "put it before '--'", name);
   const std::string meant = meant_option(command, name);
   if (meant.empty()) return misuse(command, "there is no such option", name);
-  return fail(Code::InvalidArgument, "there is no such option", cat("did you mean ", meant, "?"),
-              name);
+  return invalid("there is no such option", cat("did you mean ", meant, "?"), name);
 }
 
 void declare(CLI::App& app, const Option& option) {

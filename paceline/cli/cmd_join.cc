@@ -17,8 +17,8 @@ namespace {
 
 Result<runtime::Application> application_of(const launch::JoinArgs& args) {
   if (args.no_listen && !(args.listen.empty() && args.advertise.empty())) {
-    return fail(Code::InvalidArgument, "a machine that does not listen has no address",
-                "leave out --no-listen, or --listen and --advertise", "--no-listen");
+    return invalid("a machine that does not listen has no address",
+                   "leave out --no-listen, or --listen and --advertise", "--no-listen");
   }
   if (auto ok = launch::check_advertised(args.advertise); !ok) return fail(ok.error());
   const auto listen = launch::listen_address(args.listen, "--listen");
@@ -52,8 +52,8 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
   launch::hide_job_scheduler({});
   const bool has_script = !args.script.empty() || args.is_module || args.no_python;
   if (has_script && args.data) {
-    return fail(Code::InvalidArgument, "only a run of `paceline train` uses this option",
-                "put it after a script, or put -- before a worker program", "--data");
+    return invalid("only a run of `paceline train` uses this option",
+                   "put it after a script, or put -- before a worker program", "--data");
   }
   const auto script =
       has_script ? launch::find_script(args) : launch::Script{.workers = args.workers.value_or(1)};

@@ -24,10 +24,6 @@ namespace {
 
 // ---- the options ----
 
-tl::unexpected<Error> wrong_option(std::string what, std::string fix, std::string option) {
-  return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(option));
-}
-
 bool wants_only_the_plan(const PartitionArgs& args) {
   return args.files.size() == 1 && args.out.empty() && trainers::is_prepared(args.files.front());
 }
@@ -39,12 +35,12 @@ std::uint32_t stragglers_of(const PartitionArgs& args) {
 Status check_plan_options(const PartitionArgs& args) {
   const std::uint32_t hosts = args.hosts.value_or(coding::kMaxWorkers);
   if (hosts == 0 || hosts > coding::kMaxWorkers) {
-    return wrong_option(cat("expected 1 to ", coding::kMaxWorkers, " hosts, got ", hosts),
-                        "choose a number in that range", "--hosts");
+    return invalid(cat("expected 1 to ", coding::kMaxWorkers, " hosts, got ", hosts),
+                   "choose a number in that range", "--hosts");
   }
   if (stragglers_of(args) < hosts) return {};
-  return wrong_option("the stragglers must be fewer than the hosts",
-                      cat("take at most ", hosts - 1), "--stragglers");
+  return invalid("the stragglers must be fewer than the hosts", cat("take at most ", hosts - 1),
+                 "--stragglers");
 }
 
 Result<store::RunSpec> spec_of_files(const PartitionArgs& args) {
@@ -55,7 +51,7 @@ Result<store::RunSpec> spec_of_files(const PartitionArgs& args) {
     const bool is_derived = key == "data.path" || key == "data.partitions";
     if (key == "run.dir" || key == "run.seed" || (key.starts_with("data.") && !is_derived))
       continue;
-    return wrong_option("this key does not change the partitions", "leave it out", parsed->option);
+    return invalid("this key does not change the partitions", "leave it out", parsed->option);
   }
   store::RunSpec spec;
   spec.train.samples = 1;  // A spec without a budget would be refused.
@@ -69,12 +65,12 @@ Result<trainers::Partitioning> partitioning_of(const PartitionArgs& args,
                                                const store::RunSpec& spec) {
   constexpr std::uint64_t kMaxValidation = 20'000;  // Each host gets a copy.
   if (args.by_file && args.partitions) {
-    return wrong_option("--by-file makes one partition of each file",
-                        "leave out --partitions, or --by-file", "--partitions");
+    return invalid("--by-file makes one partition of each file",
+                   "leave out --partitions, or --by-file", "--partitions");
   }
   if (!args.by_file && !args.partitions && !args.hosts) {
-    return wrong_option("the number of partitions is missing", "add --partitions N, or --by-file",
-                        "partition");
+    return invalid("the number of partitions is missing", "add --partitions N, or --by-file",
+                   "partition");
   }
   trainers::Partitioning partitioning{args.files, args.partitions ? args.partitions : args.hosts};
   if (args.by_file) partitioning.shuffled.reset();
@@ -86,7 +82,7 @@ Result<trainers::Partitioning> partitioning_of(const PartitionArgs& args,
 
 Result<trainers::Manifest> write_partitions(const PartitionArgs& args, const store::RunSpec& spec) {
   if (args.out.empty())
-    return wrong_option("the partitions need a folder", "add --out FOLDER", "partition");
+    return invalid("the partitions need a folder", "add --out FOLDER", "partition");
   auto manifest = partitioning_of(args, spec).and_then([&](const auto& partitioning) {
     return launch::partition_own_data(spec, partitioning, args.out);
   });
@@ -98,9 +94,9 @@ Result<trainers::Manifest> read_partitions(const PartitionArgs& args, const stor
   const bool has_options = args.partitions || args.by_file || args.seed || args.init_from;
   if (!has_options && launch::own_data_keys(spec.data).empty())
     return trainers::read_manifest(args.files.front());
-  return wrong_option("this data is prepared already",
-                      "give only --hosts and --stragglers, or name the original files",
-                      args.files.front());
+  return invalid("this data is prepared already",
+                 "give only --hosts and --stragglers, or name the original files",
+                 args.files.front());
 }
 
 // ---- the plan ----

@@ -15,8 +15,8 @@ Result<std::optional<store::RunSpec>> saved_spec(const launch::RunArgs& args) {
   auto saved = launch::resumed_spec(args);
   if (!saved) return fail(saved.error());
   if (!saved->is_script()) {
-    return fail(Code::InvalidArgument, cat(saved->run.resume, " trains no script"),
-                cat("type: paceline train --resume ", args.resume), "--resume");
+    return invalid(cat(saved->run.resume, " trains no script"),
+                   cat("type: paceline train --resume ", args.resume), "--resume");
   }
   saved->cluster.min_machines = 1;  // It held for the earlier start only.
   return *saved;
@@ -30,11 +30,10 @@ Result<store::RunSpec> spec_of_script(const launch::RunArgs& args, const launch:
   if (!config) return fail(config.error());
   // Each engine saves the optimizer's state in its own format.
   if (before && before->engine() != config->engine()) {
-    return fail(Code::InvalidArgument,
-                cat(before->run.resume, " trained ",
-                    before->is_lockstep() ? "in lockstep" : "on the parameter server",
-                    ", and a resumed run keeps its engine"),
-                "leave out --sync and --code", "--resume");
+    return invalid(cat(before->run.resume, " trained ",
+                       before->is_lockstep() ? "in lockstep" : "on the parameter server",
+                       ", and a resumed run keeps its engine"),
+                   "leave out --sync and --code", "--resume");
   }
   return config;
 }

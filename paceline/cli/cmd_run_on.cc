@@ -68,9 +68,8 @@ int start_launcher(const launch::RunArgs& args, monitoring::Json request,
 
 Status check_ssh_options(const launch::RunArgs& args) {
   if (args.ssh == launch::SshArgs{} || (!args.on.empty() && args.on != "ray")) return {};
-  return fail(Code::InvalidArgument,
-              "--remote-python, --remote-wheel, --env, --hf-cache and --yes are only for SSH",
-              "leave them out, or write --on HOST");
+  return invalid("--remote-python, --remote-wheel, --env, --hf-cache and --yes are only for SSH",
+                 "leave them out, or write --on HOST");
 }
 
 int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,

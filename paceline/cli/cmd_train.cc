@@ -16,13 +16,13 @@ namespace {
 
 Status check_kind_of_config(const std::string& file) {
   if (file.ends_with(".py")) {
-    return fail(Code::InvalidArgument, "expected a TOML configuration, got a Python script",
-                cat("type: paceline run ", launch::quoted(file)), file);
+    return invalid("expected a TOML configuration, got a Python script",
+                   cat("type: paceline run ", launch::quoted(file)), file);
   }
   if (file.ends_with(".csv") || file.ends_with(".gz") || file.ends_with(".npy")) {
-    return fail(Code::InvalidArgument, "expected a TOML configuration, got a data file",
-                cat("type: paceline train --data ", launch::quoted(file), " --target COLUMN"),
-                file);
+    return invalid("expected a TOML configuration, got a data file",
+                   cat("type: paceline train --data ", launch::quoted(file), " --target COLUMN"),
+                   file);
   }
   return {};
 }
@@ -30,15 +30,14 @@ Status check_kind_of_config(const std::string& file) {
 Status check_training(const launch::TrainArgs& args) {
   const bool names_run = !args.resume.empty() && args.resume != "auto";
   if (args.config.empty() && !args.data && args.program.empty() && !names_run) {
-    return fail(Code::InvalidArgument, "CONFIG, --data or a worker program is required",
-                "see: paceline train --help", "train");
+    return invalid("CONFIG, --data or a worker program is required", "see: paceline train --help",
+                   "train");
   }
   if (names_run && args.init_from) {
-    return fail(Code::InvalidArgument, "a resumed run has weights of its own",
-                "leave out --init-from, or --resume", "--init-from");
+    return invalid("a resumed run has weights of its own", "leave out --init-from, or --resume",
+                   "--init-from");
   }
-  if (args.workers == 0U)
-    return fail(Code::InvalidArgument, "each machine needs a worker", "take 1 or more", "-np");
+  if (args.workers == 0U) return invalid("each machine needs a worker", "take 1 or more", "-np");
   if (auto ok = check_kind_of_config(args.config); !ok) return ok;
   return args.report.empty() ? Status{} : launch::check_writable(args.report);
 }

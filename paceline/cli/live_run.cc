@@ -50,8 +50,8 @@ Result<net::Identity> find_owner_key(const OwnerArgs& args, const NamedRun& run)
   if (!args.key.empty()) return runtime::read_owner_key(args.key);
   if (const std::string given = launch::variable(launch::kOwnerKeyVariable); !given.empty()) {
     if (auto key = net::Identity::parse(trim(given))) return key;
-    return fail(Code::InvalidArgument, "invalid owner's key",
-                "set it to the content of the file owner.key", launch::kOwnerKeyVariable);
+    return invalid("invalid owner's key", "set it to the content of the file owner.key",
+                   launch::kOwnerKeyVariable);
   }
   // A run at an address refuses the latest run's key, unless it is that run.
   const auto folder = run.folder() ? *run.folder() : store::find_run(args.dir, "latest");

@@ -84,8 +84,7 @@ std::string news_of(const Host* before, const Host& host, bool leads) {
 
 Status admit(ClusterMap& map, Offer offer, const Options& options) {
   const auto refuse = [](const std::string& why, std::string fix) {
-    return fail(Code::InvalidArgument, cat("the run does not take this machine: ", why),
-                std::move(fix));
+    return invalid(cat("the run does not take this machine: ", why), std::move(fix));
   };
   if (const Host* const known = map.find_key(offer.key)) {
     if (known->presence != Presence::Expelled) return {};

@@ -24,21 +24,20 @@ Result<HostId> find_machine(const ClusterMap& map, const std::string& text) {
   const auto is_lost = [](const Host* host) { return host->presence == Presence::Lost; };
   if (!std::ranges::all_of(found, is_lost)) std::erase_if(found, is_lost);
   if (found.size() == 1) return found.front()->id;
-  return fail(Code::InvalidArgument,
-              cat("the run has ", found.empty() ? "no machine" : "several machines", " named ",
-                  text.substr(0, kMaxReportText)),
-              "give the machine's id, which `paceline status` shows. If it has left, `paceline "
-              "revoke` keeps it out");
+  return invalid(cat("the run has ", found.empty() ? "no machine" : "several machines", " named ",
+                     text.substr(0, kMaxReportText)),
+                 "give the machine's id, which `paceline status` shows. If it has left, `paceline "
+                 "revoke` keeps it out");
 }
 
 Status check_removable(const ClusterMap& map, const Host& host) {
   if (host.id == kFirstHost && host.presence == Presence::Active) {
-    return fail(Code::InvalidArgument, "the run was started on that machine, so it stays",
-                "end the run with `paceline stop`");
+    return invalid("the run was started on that machine, so it stays",
+                   "end the run with `paceline stop`");
   }
   if (host.id == map.leader && successor_of(map, host.id) == nullptr) {
-    return fail(Code::InvalidArgument, "no other machine could lead the run",
-                "let another machine join first, or end the run with `paceline stop`");
+    return invalid("no other machine could lead the run",
+                   "let another machine join first, or end the run with `paceline stop`");
   }
   return {};
 }
@@ -83,7 +82,7 @@ Status Requests::apply(ClusterMap& map, Open& open, const core::SaveNow& save) c
   const Child* const child = parts_.children.living(kCoordinator);
   if (map.stopping || child == nullptr || !child->stats ||
       child->stats->phase != core::Phase::Training) {
-    return fail(Code::InvalidArgument, "the run does not train now", "try again when it does");
+    return invalid("the run does not train now", "try again when it does");
   }
   parts_.children.tell(kCoordinator, save);
   return {};

@@ -37,8 +37,8 @@ Result<std::shared_ptr<const Coefficients>> GradientCode::decoding_of(Survivors 
   }
   const bool ascending = std::ranges::adjacent_find(key, std::greater_equal<>{}) == key.end();
   if (!ascending || (!key.empty() && key.back() >= shape_.workers)) {
-    return fail(Code::InvalidArgument,
-                cat("survivors ", list_of(key), " are not ascending ids below ", shape_.workers));
+    return invalid(
+        cat("survivors ", list_of(key), " are not ascending ids below ", shape_.workers));
   }
   if (!can_decode(survivors)) {
     return fail(Code::Unavailable,

@@ -38,7 +38,6 @@ std::span<const float> take_front(std::span<const float>& values, std::size_t co
 
 // Removes the first part from `word`.
 Result<WordPart> read_part(std::span<const float>& word, const TensorShape& shape) {
-  const auto invalid = [](const char* what) { return fail(Code::InvalidArgument, what); };
   if (word.empty()) return invalid("is missing");
   const float mark = take_front(word, 1).front();
   if (mark == kPlainMark) {
@@ -73,13 +72,12 @@ Result<std::vector<WordPart>> read_word(std::span<const float> word,
   for (const TensorShape& shape : tensors) {
     const auto part = read_part(word, shape);
     if (!part) {
-      return fail(Code::InvalidArgument,
-                  cat("tensor ", parts.size(), " of the code word ", part.error().what));
+      return invalid(cat("tensor ", parts.size(), " of the code word ", part.error().what));
     }
     parts.push_back(*part);
   }
   if (word.empty()) return parts;
-  return fail(Code::InvalidArgument, cat("the code word has ", word.size(), " excess values"));
+  return invalid(cat("the code word has ", word.size(), " excess values"));
 }
 
 // Returns the weights [rows, rank] of all rows. A chosen row gets the weight 1 for itself, so that
@@ -185,8 +183,7 @@ Result<std::vector<std::uint32_t>> decode_decomposed(GradientCode& code, Survivo
                                                      std::span<const TensorShape> tensors,
                                                      std::span<float> sum) {
   if (form_under(code) != LowRankForm::Decomposition) {
-    return fail(Code::InvalidArgument, cat(code.spec(), " cannot carry decompositions"),
-                "use frc, or send sketches");
+    return invalid(cat(code.spec(), " cannot carry decompositions"), "use frc, or send sketches");
   }
   const auto decoding = code.decoding_of(survivors);
   if (!decoding) return fail(decoding.error());

@@ -180,8 +180,8 @@ std::string grouped_instead(const CodeShape& shape) {
 
 Made accept(std::unique_ptr<LinearCode> code) {
   if (!code) {
-    return fail(Code::InvalidArgument, "every code drawn for these n, s and d is singular",
-                "use other values, or 'grouped'");
+    return invalid("every code drawn for these n, s and d is singular",
+                   "use other values, or 'grouped'");
   }
   const double worst = code->worst_amplification();
   if (worst <= kMaxAmplification) return code;
@@ -189,10 +189,9 @@ Made accept(std::unique_ptr<LinearCode> code) {
   const std::string what = cat(code->spec(), " of ", shape.workers, " workers ");
   const std::string fix = cat("use fewer workers or a smaller s, or ", grouped_instead(shape),
                               ", whose condition does not grow with the number of workers");
-  return fail(Code::InvalidArgument,
-              cat(what, "is ill-conditioned: in a bad set of survivors it magnifies rounding ",
-                  times(worst), " (at most ", kMaxAmplification, ")"),
-              fix);
+  return invalid(cat(what, "is ill-conditioned: in a bad set of survivors it magnifies rounding ",
+                     times(worst), " (at most ", kMaxAmplification, ")"),
+                 fix);
 }
 
 }  // namespace paceline::coding

@@ -36,7 +36,7 @@ bool is_low_rank(std::string_view spec) {
 Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   spec = trim(spec);
   const auto wrong = [&](const std::string& what, std::string fix) {
-    return fail(Code::InvalidArgument, cat("code '", spec, "': ", what), std::move(fix));
+    return invalid(cat("code '", spec, "': ", what), std::move(fix));
   };
   const std::string example = cat("write for example '", kExample, "'");
   if (!is_low_rank(spec)) return wrong("it is not a low-rank code", example);
@@ -86,10 +86,9 @@ Status check_rank(const LowRankOptions& options, std::span<const TensorShape> te
     if (tensor.columns > 1) max_rank = std::max(max_rank, std::min(tensor.rows, tensor.columns));
   }
   if (max_rank == 0 || options.rank.value_or(1) <= max_rank) return {};
-  return fail(Code::InvalidArgument,
-              cat("rank=", *options.rank, " is above that of every layer of this model: ", max_rank,
-                  " at most"),
-              cat("use rank=auto, or a rank from 1 to ", max_rank));
+  return invalid(cat("rank=", *options.rank,
+                     " is above that of every layer of this model: ", max_rank, " at most"),
+                 cat("use rank=auto, or a rank from 1 to ", max_rank));
 }
 
 std::optional<std::string> no_saving_warning(std::span<const Tensor> tensors,

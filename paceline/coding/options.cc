@@ -25,8 +25,7 @@ Options::Options(std::string_view spec, std::string_view options, std::string_vi
 
 void Options::refuse(const std::string& what) {
   if (!status_) return;
-  status_ = fail(Code::InvalidArgument, cat("code '", spec_, "'", what),
-                 cat("write for example '", example_, "'"));
+  status_ = invalid(cat("code '", spec_, "'", what), cat("write for example '", example_, "'"));
 }
 
 std::optional<std::string> Options::word(std::string_view key) {
@@ -56,17 +55,16 @@ std::uint32_t Options::number(std::string_view key, std::optional<std::uint32_t>
 void Options::expect(std::string_view key, std::uint32_t value) {
   const std::uint32_t given = number(key, value, 0, std::numeric_limits<std::uint32_t>::max());
   if (given == value || !status_) return;
-  status_ = fail(Code::InvalidArgument,
-                 cat("code '", spec_, "' has ", key, "=", value, ", not ", key, "=", given),
-                 cat("leave ", key, " out; 'grouped' and 'ye_abbe' take any s and d above it"));
+  status_ = invalid(cat("code '", spec_, "' has ", key, "=", value, ", not ", key, "=", given),
+                    cat("leave ", key, " out; 'grouped' and 'ye_abbe' take any s and d above it"));
 }
 
 Status Options::finish() const {
   if (!status_) return status_;
   for (const auto& [name, value] : given_) {
     if (std::ranges::find(known_, name) != known_.end()) continue;
-    return fail(Code::InvalidArgument, cat("code '", spec_, "': option '", name, "' is unknown"),
-                known_.empty() ? cat("it takes none") : cat("known: ", join(known_)));
+    return invalid(cat("code '", spec_, "': option '", name, "' is unknown"),
+                   known_.empty() ? cat("it takes none") : cat("known: ", join(known_)));
   }
   return {};
 }

@@ -15,31 +15,27 @@ namespace paceline::coding {
 Status check_load(std::string_view code, std::uint32_t workers, std::uint32_t stragglers,
                   std::uint32_t load) {
   if (stragglers >= workers) {
-    return fail(Code::InvalidArgument,
-                cat(code, ": s=", stragglers, " of ", workers,
-                    " workers may be missing, so no worker would have to answer"),
-                cat("use s below ", workers, ", or more workers"));
+    return invalid(cat(code, ": s=", stragglers, " of ", workers,
+                       " workers may be missing, so no worker would have to answer"),
+                   cat("use s below ", workers, ", or more workers"));
   }
   if (load <= stragglers) {
-    return fail(Code::InvalidArgument,
-                cat(code, ": with d=", load, " partitions a worker, s=", stragglers,
-                    " missing workers may take a partition with them"),
-                cat("use d=", stragglers + 1, " or more, or s=", load - 1, " or less"));
+    return invalid(cat(code, ": with d=", load, " partitions a worker, s=", stragglers,
+                       " missing workers may take a partition with them"),
+                   cat("use d=", stragglers + 1, " or more, or s=", load - 1, " or less"));
   }
   if (load > workers) {
-    return fail(Code::InvalidArgument,
-                cat(code, ": d=", load, " workers a partition, and there are ", workers),
-                cat("use d=", workers, " or less"));
+    return invalid(cat(code, ": d=", load, " workers a partition, and there are ", workers),
+                   cat("use d=", workers, " or less"));
   }
   return {};
 }
 
 Status check_work(std::string_view spec, const CodeShape& shape, double work) {
   if (work <= kMaxWork) return {};
-  return fail(Code::InvalidArgument,
-              cat(spec, " of ", shape.workers, " workers would take too long to make: ",
-                  fixed(work, 0), " multiplications (at most ", fixed(kMaxWork, 0), ")"),
-              cat("use fewer workers or a smaller s, or ", grouped_instead(shape)));
+  return invalid(cat(spec, " of ", shape.workers, " workers would take too long to make: ",
+                     fixed(work, 0), " multiplications (at most ", fixed(kMaxWork, 0), ")"),
+                 cat("use fewer workers or a smaller s, or ", grouped_instead(shape)));
 }
 
 std::vector<std::vector<std::uint32_t>> cyclic_assignment(std::uint32_t workers,

@@ -72,20 +72,18 @@ Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed)
   const std::string_view text =
       colon == std::string_view::npos ? std::string_view() : spec.substr(colon + 1);
   if (workers == 0 || workers > kMaxWorkers) {
-    return fail(Code::InvalidArgument,
-                cat("a code needs 1 to ", kMaxWorkers, " workers, got ", workers),
-                "give another number of workers");
+    return invalid(cat("a code needs 1 to ", kMaxWorkers, " workers, got ", workers),
+                   "give another number of workers");
   }
   if (is_low_rank(spec)) {
-    return fail(Code::InvalidArgument,
-                cat("'", spec, "' codes sketches of layers; here a linear code is needed"),
-                "use the code in its parentheses");
+    return invalid(cat("'", spec, "' codes sketches of layers; here a linear code is needed"),
+                   "use the code in its parentheses");
   }
   for (const CodeEntry& entry : codes()) {
     if (entry.name != name) continue;
     if (colon != std::string_view::npos && text.empty()) {
-      return fail(Code::InvalidArgument, cat("code '", spec, "': expected options after the colon"),
-                  cat("write '", entry.example, "'"));
+      return invalid(cat("code '", spec, "': expected options after the colon"),
+                     cat("write '", entry.example, "'"));
     }
     Options options(spec, text, entry.example);
     return entry.make(options, workers, seed);
@@ -94,8 +92,7 @@ Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed)
   for (const CodeEntry& entry : codes()) names.push_back(entry.name);
   names.push_back(low_rank_code().name);
   const std::string near = nearest(name, names);
-  return fail(
-      Code::InvalidArgument,
+  return invalid(
       name.empty() ? std::string("a code's name is missing") : cat("code '", name, "' is unknown"),
       near.empty() ? cat("known: ", join(names))
                    : cat("did you mean '", near, "'? known: ", join(names)));
@@ -109,8 +106,7 @@ Result<RunCode> make_run_code(std::string_view spec, std::uint32_t workers, std:
     auto options = parse_low_rank(spec);
     if (!options) return fail(options.error());
     if (options->sketch == SketchKind::Square) {
-      return fail(
-          Code::InvalidArgument,
+      return invalid(
           cat("code '", spec, "': a square sketch amplifies rounding too much to train"),
           "leave out sketch=square. With --sync bsp, 'lowrank(frc:s=1)' reaches the bound too");
     }
@@ -133,8 +129,8 @@ Result<std::uint32_t> repetition_stragglers(std::string_view spec) {
   }
   const std::size_t colon = linear.find(':');
   if (colon == std::string::npos || trim(linear.substr(0, colon)) != "frc") {
-    return fail(Code::InvalidArgument, cat("code '", spec, "' needs all partitions on each host"),
-                "use 'frc:s=1' or 'lowrank(frc:s=1)'");
+    return invalid(cat("code '", spec, "' needs all partitions on each host"),
+                   "use 'frc:s=1' or 'lowrank(frc:s=1)'");
   }
   Options options(spec, linear.substr(colon + 1), "frc:s=1");
   const std::uint32_t stragglers = options.number("s", std::nullopt, 0, kMaxWorkers - 1);

@@ -173,14 +173,14 @@ Result<CompressionSpec> parse_compression(std::string_view text) {
   if (text == to_string(LowRank)) return spec;
   constexpr std::string_view kPrefix = "lowrank:";
   if (!text.starts_with(kPrefix)) {
-    return fail(Code::InvalidArgument, cat("the compression '", text, "' is unknown"),
-                "use float32, bf16, int8, int4 or lowrank:R");
+    return invalid(cat("the compression '", text, "' is unknown"),
+                   "use float32, bf16, int8, int4 or lowrank:R");
   }
   const char* const end = text.data() + text.size();
   const auto [stop, error] = std::from_chars(text.data() + kPrefix.size(), end, spec.rank);
   if (error == std::errc() && stop == end && spec.rank <= CompressionSpec::kMaxRank) return spec;
-  return fail(Code::InvalidArgument, cat("the compression '", text, "' has an invalid rank"),
-              cat("give an integer from 0 to ", CompressionSpec::kMaxRank, ", as in lowrank:4"));
+  return invalid(cat("the compression '", text, "' has an invalid rank"),
+                 cat("give an integer from 0 to ", CompressionSpec::kMaxRank, ", as in lowrank:4"));
 }
 
 }  // namespace paceline::compression

@@ -215,7 +215,7 @@ bool add_edit(RunStats& stats, const Difference& edit) {
 }
 
 tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScript) {
-  return fail(Code::InvalidArgument, std::move(what), std::string(fix));
+  return invalid(std::move(what), std::string(fix));
 }
 
 // Returns the refusal of a script whose only difference is its data.

@@ -48,8 +48,8 @@ Status BatchSplit::fits(const BatchSplit& run) const {
     return split.is_split() ? cat("divides batches of ", split.positions, " samples")
                             : "trains whole batches";
   };
-  return fail(Code::InvalidArgument, cat("the script ", text(*this), ", and the run ", text(run)),
-              "use the batch size and the --split-batches with which the run began");
+  return invalid(cat("the script ", text(*this), ", and the run ", text(run)),
+                 "use the batch size and the --split-batches with which the run began");
 }
 
 }  // namespace paceline::core

@@ -128,8 +128,7 @@ std::string sha256_of(const Checkpoint& checkpoint) {
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
             std::uint64_t dataset_size) {
   const auto other = [](std::string what) {
-    return fail(Code::InvalidArgument, std::move(what),
-                "a run goes on with the model and the data that it began with");
+    return invalid(std::move(what), "a run goes on with the model and the data that it began with");
   };
   if (dataset_size != checkpoint.dataset_size && !checkpoint.start.empty()) {
     return other(cat("an epoch of the script has ", checkpoint.in_units(dataset_size),
@@ -145,7 +144,7 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
 }
 
 Status has_tensors(const Checkpoint& checkpoint, std::span<const Tensor> tensors) {
-  const auto other = [](std::string what) { return fail(Code::InvalidArgument, std::move(what)); };
+  const auto other = [](std::string what) { return invalid(std::move(what)); };
   const auto locations = locations_in(checkpoint);
   for (const Tensor& tensor : tensors) {
     const auto found = locations.find(tensor.name);

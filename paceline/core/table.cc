@@ -18,11 +18,9 @@ std::span<const float> Table::row(std::uint32_t number) const {
 }
 
 Status RowGradient::add(std::uint64_t row, std::span<const float> values) {
-  if (row >= rows_)
-    return fail(Code::InvalidArgument, cat("row ", row, " is outside a table of ", rows_, " rows"));
+  if (row >= rows_) return invalid(cat("row ", row, " is outside a table of ", rows_, " rows"));
   if (values.size() != columns_) {
-    return fail(Code::InvalidArgument,
-                cat("a row of the table has ", columns_, " values, not ", values.size()));
+    return invalid(cat("a row of the table has ", columns_, " values, not ", values.size()));
   }
   numbers_.push_back(static_cast<std::uint32_t>(row));
   values_.insert(values_.end(), values.begin(), values.end());

@@ -367,18 +367,19 @@ ClusterSpec cluster_of(Fields fields, const std::string& file) {
 Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& where) {
   const auto root = parse_json_with_lines(json, kLocalJson, where, kLines);
   if (!root) {
-    return fail(Code::InvalidArgument, root.error().what,
-                "JSON knows finite numbers, \"strings\", true, false, null, [lists] and {objects}",
-                root.error().where);
+    return invalid(
+        root.error().what,
+        "JSON knows finite numbers, \"strings\", true, false, null, [lists] and {objects}",
+        root.error().where);
   }
   try {
     if (!root->is_object()) {
-      return fail(Code::InvalidArgument, "invalid cluster file",
-                  "give {\"workers\": [{\"step\": 1.0}, ...]}", cat(where, ":1"));
+      return invalid("invalid cluster file", "give {\"workers\": [{\"step\": 1.0}, ...]}",
+                     cat(where, ":1"));
     }
     return cluster_of(Fields(*root, "", where), where);
   } catch (const FileJson::exception& error) {
-    return fail(Code::InvalidArgument, cat("invalid cluster file: ", error.what()), {}, where);
+    return invalid(cat("invalid cluster file: ", error.what()), {}, where);
   } catch (const Error& error) {
     return fail(error);
   }

@@ -321,8 +321,8 @@ int cmd_code(const CodeArgs& args) {
   if (!args.dump.empty()) {
     const Status dumped =
         trial ? dump_code(args.dump, *question->code, *trial, args.size || question->layer)
-              : fail(Code::InvalidArgument, "this is too much for text",
-                     "take a smaller --size or --shape, or fewer workers", "--dump");
+              : invalid("this is too much for text",
+                        "take a smaller --size or --shape, or fewer workers", "--dump");
     if (!dumped) return report_error(dumped.error(), args.json);
   }
   std::vector<std::uint32_t> survivors;

@@ -49,8 +49,8 @@ Status dump_code(const std::string& folder, coding::GradientCode& code, const co
       std::uint64_t{shape.components} *
       (shape.workers * shape.partitions + shape.workers * trial.survivor_sets.size());
   if (coefficients > kMaxDumped) {
-    return fail(Code::InvalidArgument, cat(coefficients, " coefficients are too much for text"),
-                "take fewer workers, or a code with d - s smaller", "--dump");
+    return invalid(cat(coefficients, " coefficients are too much for text"),
+                   "take fewer workers, or a code with d - s smaller", "--dump");
   }
   std::error_code error;
   fs::create_directories(folder, error);

@@ -13,10 +13,6 @@ namespace {
 constexpr std::uint64_t kMaxNumbers = std::uint64_t{1} << 32U;  // of a gradient
 constexpr std::uint32_t kDefaultRank = 8;
 
-auto wrong_option(const char* option, std::string what, std::string fix) {
-  return fail(Code::InvalidArgument, std::move(what), std::move(fix), option);
-}
-
 Result<TensorShape> parse_shape(const std::string& text) {
   constexpr std::uint64_t kSide = std::uint64_t{1} << 24U;
   const std::vector<std::string_view> parts = split(text, ',');
@@ -25,8 +21,8 @@ Result<TensorShape> parse_shape(const std::string& text) {
   if (p && q && *p > 0 && *q > 0 && *p <= kSide && *q <= kSide && *p <= kMaxNumbers / *q) {
     return TensorShape{*p, *q};
   }
-  return wrong_option("--shape", cat("expected a matrix shape, got '", text, "'"),
-                      "write --shape 512,256, at most 2^24 a side and 2^32 values");
+  return invalid(cat("expected a matrix shape, got '", text, "'"),
+                 "write --shape 512,256, at most 2^24 a side and 2^32 values", "--shape");
 }
 
 // Adds the options to the scheme: "ye_abbe" with -s 1 -d 3 becomes "ye_abbe:s=1,d=3".
@@ -56,7 +52,7 @@ Status read_scheme(const CodeArgs& args, CodeQuestion& question) {
   question.spec = is_low_rank ? question.low_rank.spec() : question.low_rank.inner;
   question.name = question.spec.substr(0, question.spec.find_first_of(":("));
   if (question.low_rank.rank && args.rank) {
-    return wrong_option("--rank", "the scheme has a rank", "say it once");
+    return invalid("the scheme has a rank", "say it once", "--rank");
   }
   if (args.rank) question.low_rank.rank = args.rank;
   question.rank = question.low_rank.rank;
@@ -77,19 +73,18 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
     question.size = layer->size();
   }
   if (question.size == 0 || question.size > kMaxNumbers) {
-    return wrong_option("--size", cat("a gradient of ", question.size, " values"),
-                        "from 1 to 2^32");
+    return invalid(cat("a gradient of ", question.size, " values"), "from 1 to 2^32", "--size");
   }
   if (!question.rank) return question;
   if (!question.layer) {
-    return wrong_option("--shape", "a rank needs the shape of a matrix", "add --shape P,Q");
+    return invalid("a rank needs the shape of a matrix", "add --shape P,Q", "--shape");
   }
   const auto q =
       static_cast<std::uint32_t>(std::min(question.layer->rows, question.layer->columns));
   if (!question.low_rank.rank) question.rank = std::min(*question.rank, q);
   if (*question.rank == 0 || *question.rank > q) {
-    return wrong_option("--rank", cat("a matrix of ", args.shape, " has no rank ", *question.rank),
-                        cat("take one from 1 to ", q));
+    return invalid(cat("a matrix of ", args.shape, " has no rank ", *question.rank),
+                   cat("take one from 1 to ", q), "--rank");
   }
   question.low_rank.rank = question.rank;
   const coding::LowRankForm form = coding::form_of_trial(*question.code, question.low_rank);

@@ -188,8 +188,8 @@ class Job {
                                   const sim::SimOptions& options) const {
     if (!runs_lockstep()) return sim::simulate(scenario, options);
     if (experiment_.decisions) {
-      return fail(Code::InvalidArgument, "lockstep has no policy, so it makes no decisions",
-                  "leave out --decisions or lockstep");
+      return invalid("lockstep has no policy, so it makes no decisions",
+                     "leave out --decisions or lockstep");
     }
     return run_lockstep(scenario, *parse_lockstep(scenario.policy), options);
   }
@@ -275,11 +275,10 @@ class Job {
     }
     if (!result.failure.empty()) return fail(Code::Corruption, result.failure, {}, where);
     if (result.ended > known_until_) {
-      return fail(Code::InvalidArgument,
-                  cat("the run is longer than the ", fixed(to_seconds(known_until_), 0),
-                      " s for which preemptions were drawn"),
-                  experiment_.seconds ? "give fewer --seconds" : "give its length with --seconds",
-                  where);
+      return invalid(
+          cat("the run is longer than the ", fixed(to_seconds(known_until_), 0),
+              " s for which preemptions were drawn"),
+          experiment_.seconds ? "give fewer --seconds" : "give its length with --seconds", where);
     }
     if (result.exit_code <= 0) return {};
     std::string who;
@@ -391,8 +390,8 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
     return parse_lockstep(candidate.policy).map(&LockstepOptions::spec);
   }
   if (const std::size_t at = candidate.policy.find("merge="); at != std::string::npos) {
-    return fail(Code::InvalidArgument, cat("'", candidate.policy, "': a policy makes no merges"),
-                cat("write ", kLockstep, ":", candidate.policy.substr(at)));
+    return invalid(cat("'", candidate.policy, "': a policy makes no merges"),
+                   cat("write ", kLockstep, ":", candidate.policy.substr(at)));
   }
   const auto policy = sync::make_policy(without_takeover_option(with_colon(candidate.policy)));
   if (!policy) return fail(policy.error());
@@ -409,8 +408,8 @@ Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& cand
     auto spelling = spelling_of(candidate, workers);
     if (!spelling) return fail(spelling.error());
     if (std::ranges::find(spellings, *spelling) != spellings.end()) {
-      return fail(Code::InvalidArgument, cat(*spelling, " is there twice"),
-                  candidate.make ? "give your policy another spec" : "leave one of them out");
+      return invalid(cat(*spelling, " is there twice"),
+                     candidate.make ? "give your policy another spec" : "leave one of them out");
     }
     spellings.push_back(std::move(*spelling));
   }
@@ -432,9 +431,8 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
   for (std::size_t c = 0; c < spellings->size(); ++c) {
     std::string& spelling = (*spellings)[c];
     if (coding::is_low_rank(spelling) && !experiment.training) {
-      return fail(Code::InvalidArgument,
-                  cat("'", spelling, "' has no layers to sketch where nothing is trained"),
-                  "give a configuration with --train, or compare the code in its parentheses");
+      return invalid(cat("'", spelling, "' has no layers to sketch where nothing is trained"),
+                     "give a configuration with --train, or compare the code in its parentheses");
     }
     comparison.policies[c].policy = std::move(spelling);
     comparison.policies[c].outcomes.resize(experiment.seeds);

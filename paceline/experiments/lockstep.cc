@@ -230,8 +230,7 @@ Result<LockstepOptions> parse_lockstep(std::string_view text) {
     const std::string_view key = option.substr(0, option.find('='));
     const std::string_view value = option.substr(std::min(option.size(), key.size() + 1));
     const auto refuse = [&](std::string fix) {
-      return fail(Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
-                  std::move(fix));
+      return invalid(cat("'", text, "': ", option, " is not possible"), std::move(fix));
     };
     if (key == "merge_steps") {
       const std::uint64_t steps = parse_uint(value).value_or(0);
@@ -249,11 +248,10 @@ Result<LockstepOptions> parse_lockstep(std::string_view text) {
     }
   }
   if (options.merge_steps && !options.merges)
-    return fail(Code::InvalidArgument, cat("'", text, "' makes no merges"), "add merge=true");
+    return invalid(cat("'", text, "' makes no merges"), "add merge=true");
   if (options.merges && options.forces_sharing) {
-    return fail(Code::InvalidArgument,
-                cat("'", text, "' asks for both local SGD and synchronous steps"),
-                "leave one of them out");
+    return invalid(cat("'", text, "' asks for both local SGD and synchronous steps"),
+                   "leave one of them out");
   }
   return options;
 }
@@ -261,16 +259,14 @@ Result<LockstepOptions> parse_lockstep(std::string_view text) {
 Result<sim::SimResult> run_lockstep(const sim::Scenario& scenario, const LockstepOptions& lockstep,
                                     const sim::SimOptions& options) {
   if (scenario.run.workers > kMaxLockstepWorkers) {
-    return fail(Code::InvalidArgument,
-                cat("lockstep is simulated with at most ", kMaxLockstepWorkers, " workers"),
-                "give a smaller cluster, or leave lockstep out");
+    return invalid(cat("lockstep is simulated with at most ", kMaxLockstepWorkers, " workers"),
+                   "give a smaller cluster, or leave lockstep out");
   }
   const std::uint32_t batches = options.source != nullptr ? scenario.run.workers : 1;
   if (batches * scenario.run.batch_size > protocol::kMaxGlobalBatch) {
-    return fail(Code::InvalidArgument,
-                cat("a step of lockstep has at most ", protocol::kMaxGlobalBatch,
-                    " samples of all workers together"),
-                "lower train.batch_size, or leave lockstep out");
+    return invalid(cat("a step of lockstep has at most ", protocol::kMaxGlobalBatch,
+                       " samples of all workers together"),
+                   "lower train.batch_size, or leave lockstep out");
   }
   sim::Quadratic quadratic(Model::kWeights);
   core::GradientSource& source = options.source != nullptr ? *options.source : quadratic;

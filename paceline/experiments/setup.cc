@@ -96,12 +96,11 @@ ClusterSpec cluster_of_config(const store::RunSpec& config) {
 
 Result<ClusterSpec> load_cluster(const SimArgs& args, const store::RunSpec* config) {
   if (!args.cluster.empty() && args.workers) {
-    return fail(Code::InvalidArgument, "--cluster and --workers exclude each other",
-                "a cluster says how many workers it has", "--workers");
+    return invalid("--cluster and --workers exclude each other",
+                   "a cluster says how many workers it has", "--workers");
   }
   if (args.workers && (*args.workers == 0 || *args.workers > kMaxWorkers)) {
-    return fail(Code::InvalidArgument, cat(*args.workers, " workers"), cat("1 to ", kMaxWorkers),
-                "--workers");
+    return invalid(cat(*args.workers, " workers"), cat("1 to ", kMaxWorkers), "--workers");
   }
   if (!args.cluster.empty()) return named_cluster(args.cluster);
   if (args.workers) return equal_cluster(*args.workers);
@@ -125,10 +124,6 @@ Error hand_over(const Program& program) {
 
 // ---- the arguments ----
 
-Status wrong(std::string what, std::string fix, std::string where) {
-  return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(where));
-}
-
 // The simulator ignores some keys of a configuration, so setting them is an error.
 Status check_set(const SimArgs& args) {
   const bool config_is_cluster = args.cluster.empty() && !args.workers;
@@ -136,7 +131,7 @@ Status check_set(const SimArgs& args) {
     const auto set = store::parse_override(text);
     if (!set) return fail(set.error());
     const auto refuse = [&](std::string fix) {
-      return wrong(cat(set->key, " sets nothing here"), std::move(fix), "--set");
+      return invalid(cat(set->key, " sets nothing here"), std::move(fix), "--set");
     };
     if (set->key == "sync.policy" || set->key == "code.scheme") {
       return refuse(cat("give --compare ", set->value));
@@ -160,25 +155,26 @@ Status check_set(const SimArgs& args) {
 
 Status check(const SimArgs& args) {
   if (args.seeds == 0 || args.seeds > kMaxSeeds) {
-    return wrong(cat(args.seeds, " seeds"), cat("1 to ", kMaxSeeds), "--seeds");
+    return invalid(cat(args.seeds, " seeds"), cat("1 to ", kMaxSeeds), "--seeds");
   }
   if (args.seed && *args.seed > std::numeric_limits<std::uint64_t>::max() - args.seeds) {
-    return wrong(cat("seeds from ", *args.seed, " on"), "choose a smaller first one", "--seed");
+    return invalid(cat("seeds from ", *args.seed, " on"), "choose a smaller first one", "--seed");
   }
   if (args.steps && args.seconds) {
-    return wrong("--steps and --seconds exclude each other", "leave one of them out", "--seconds");
+    return invalid("--steps and --seconds exclude each other", "leave one of them out",
+                   "--seconds");
   }
-  if (args.steps && *args.steps == 0) return wrong("0 steps", "at least 1", "--steps");
+  if (args.steps && *args.steps == 0) return invalid("0 steps", "at least 1", "--steps");
   if (args.seconds && !(*args.seconds > 0 && *args.seconds <= kMaxSeconds)) {
-    return wrong(cat(*args.seconds, " seconds"), cat("above 0, at most ", kMaxSeconds),
-                 "--seconds");
+    return invalid(cat(*args.seconds, " seconds"), cat("above 0, at most ", kMaxSeconds),
+                   "--seconds");
   }
   if (args.train.config.empty() && !args.train.set.empty()) {
-    return wrong("there is no configuration to set anything in", "give --train CONFIG.toml",
-                 "--set");
+    return invalid("there is no configuration to set anything in", "give --train CONFIG.toml",
+                   "--set");
   }
   if (args.train.config.empty() && args.validate) {
-    return wrong("there is no model to validate", "give --train CONFIG.toml", "--validate");
+    return invalid("there is no model to validate", "give --train CONFIG.toml", "--validate");
   }
   return check_set(args);
 }
@@ -219,8 +215,8 @@ Result<Experiment> make_experiment(const SimArgs& args, const Program& program) 
   }
   const std::uint64_t max_steps = kMaxPushes / experiment.cluster.workers.size();
   if (experiment.steps && *experiment.steps > max_steps) {
-    return fail(Code::InvalidArgument, cat(*experiment.steps, " steps a worker are too many"),
-                cat("at most ", max_steps, " for this cluster"), "--steps");
+    return invalid(cat(*experiment.steps, " steps a worker are too many"),
+                   cat("at most ", max_steps, " for this cluster"), "--steps");
   }
   return experiment;
 }

@@ -98,11 +98,10 @@ Result<ClusterSpec> Recording::cluster(const std::string& where) && {
   ClusterSpec cluster{.name = name_of(where), .doc = "Recorded."};
   for (auto& [id, worker] : workers_) {
     if (worker.steps.empty() && worker.was_cancelled) {
-      return fail(Code::InvalidArgument,
-                  cat("worker ", id,
-                      " was cancelled before each of its pushes: how fast it is, "
-                      "the run does not say"),
-                  "give one under bsp, asp or ssp", where);
+      return invalid(cat("worker ", id,
+                         " was cancelled before each of its pushes: how fast it is, "
+                         "the run does not say"),
+                     "give one under bsp, asp or ssp", where);
     }
     if (worker.steps.empty()) continue;
     // Only a process's first step is slow, because it allocates memory and the caches are empty.
@@ -111,8 +110,7 @@ Result<ClusterSpec> Recording::cluster(const std::string& where) && {
                                .presence = tidy(worker.presence, since_start(last_begun_))});
   }
   if (!cluster.workers.empty()) return cluster;
-  return fail(Code::InvalidArgument, "no worker pushes in it",
-              "give a run in which each worker made a step", where);
+  return invalid("no worker pushes in it", "give a run in which each worker made a step", where);
 }
 
 }  // namespace

@@ -116,12 +116,12 @@ double thread_seconds() {
 Result<Training> training_of(const store::RunSpec& config, const launch::ConfigArgs& args,
                              const FindTorch& find_torch, bool validates) {
   if (!config.model.program.empty()) {
-    return fail(Code::InvalidArgument, "the simulator cannot train a custom worker program",
-                "name one of `paceline list models`", "model.program");
+    return invalid("the simulator cannot train a custom worker program",
+                   "name one of `paceline list models`", "model.program");
   }
   if (!config.data.is_builtin()) {
-    return fail(Code::InvalidArgument, "the simulator cannot train on a table or on own images",
-                "name one of `paceline list datasets`, or use `paceline train`", "data.name");
+    return invalid("the simulator cannot train on a table or on own images",
+                   "name one of `paceline list datasets`, or use `paceline train`", "data.name");
   }
   if (auto ok = launch::check_data(config); !ok) return fail(ok.error());
   const trainers::DataSource& data = **trainers::find_data(config.data.name);

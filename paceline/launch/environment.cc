@@ -28,8 +28,8 @@ Status check_environment(const char* const* environment) {
     const std::string_view entry = *environment;
     const std::string_view name = entry.substr(0, entry.find('='));
     if (!name.starts_with(kPrefix) || std::ranges::find(kKnown, name) != kKnown.end()) continue;
-    return fail(Code::InvalidArgument, "Paceline has no such environment variable",
-                cat("unset ", name, "; use the configuration or --set"), std::string(name));
+    return invalid("Paceline has no such environment variable",
+                   cat("unset ", name, "; use the configuration or --set"), std::string(name));
   }
   return {};
 }

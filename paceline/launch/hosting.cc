@@ -583,9 +583,9 @@ Result<runtime::NewRun> open_run(const OpenArgs& args) {
     const auto key = net::parse_join_token(trim(given));
     if (!key) return fail_at(key.error(), kJoinVariable);
     if (key->token.size() < kShortestToken) {
-      return fail(Code::InvalidArgument, "the token is too short to be a secret",
-                  cat("make one of ", kShortestToken, " letters: openssl rand -hex 16"),
-                  kJoinVariable);
+      return invalid("the token is too short to be a secret",
+                     cat("make one of ", kShortestToken, " letters: openssl rand -hex 16"),
+                     kJoinVariable);
     }
     address = net::parse_address(key->address).value_or(address);
     run.token = key->token;
@@ -600,8 +600,8 @@ Result<std::string> listen_address(const std::string& given, const char* option)
   const std::string address =
       parse_uint(given) ? cat(os::is_ipv6(host) ? cat("[", host, "]") : host, ":", given) : given;
   if (given.empty() || net::parse_tcp_address(address)) return address;
-  return fail(Code::InvalidArgument, cat("'", given, "' is not a valid [ADDRESS:]PORT"),
-              "write 7077, or 192.168.1.21:7077 for one network interface", option);
+  return invalid(cat("'", given, "' is not a valid [ADDRESS:]PORT"),
+                 "write 7077, or 192.168.1.21:7077 for one network interface", option);
 }
 
 Status check_advertised(const std::string& address) {
@@ -610,9 +610,9 @@ Status check_advertised(const std::string& address) {
     return parsed && parsed->port != 0 && parsed->host != "0.0.0.0" && parsed->host != "::";
   };
   if (address.empty() || is_tcp(address) || is_tcp(address + ":1")) return {};
-  return fail(Code::InvalidArgument, cat("other machines cannot dial '", address, "'"),
-              "write the address and port that lead to this machine, such as 203.0.113.5:40022",
-              "--advertise");
+  return invalid(cat("other machines cannot dial '", address, "'"),
+                 "write the address and port that lead to this machine, such as 203.0.113.5:40022",
+                 "--advertise");
 }
 
 void add_settings(const OpenArgs& args, std::vector<std::string>& settings) {
@@ -622,14 +622,12 @@ void add_settings(const OpenArgs& args, std::vector<std::string>& settings) {
 
 Status check_closed(const OpenArgs& args, const store::RunSpec& config, std::uint32_t machines) {
   if (!args.advertise.empty() && machines == 1) {
-    return fail(Code::InvalidArgument, "no other machine may join this run", "add --open",
-                "--advertise");
+    return invalid("no other machine may join this run", "add --open", "--advertise");
   }
   if (config.cluster.min_machines <= machines) return {};
-  return fail(Code::InvalidArgument,
-              cat("the run would wait for ", config.cluster.min_machines, " machines, but only ",
-                  machines, " can reach it"),
-              "add --open", "--min-machines");
+  return invalid(cat("the run would wait for ", config.cluster.min_machines, " machines, but only ",
+                     machines, " can reach it"),
+                 "add --open", "--min-machines");
 }
 
 Status check_worker_program(const store::RunSpec& config) {

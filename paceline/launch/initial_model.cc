@@ -29,10 +29,9 @@ Status check_initial_model(const store::RunSpec& config, std::span<const Tensor>
   if (!model) return fail(model.error());
   const Status same = *model ? core::has_tensors(**model, tensors) : Status{};
   if (same) return {};
-  return fail(Code::InvalidArgument,
-              cat("the run ", config.model.init_from, " has another model: ", same.error().what),
-              "use the same layers, inputs and classes, or leave out --init-from",
-              "model.init_from");
+  return invalid(cat("the run ", config.model.init_from, " has another model: ", same.error().what),
+                 "use the same layers, inputs and classes, or leave out --init-from",
+                 "model.init_from");
 }
 
 }  // namespace paceline::launch

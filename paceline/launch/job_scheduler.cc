@@ -108,13 +108,12 @@ Result<JobScheduler> look_for(const Variables& its) {
   if (!is_here && (std::string_view(its.name) == "Slurm" || size.empty())) return JobScheduler{};
   const std::string they_say = cat(its.rank, "=", rank, " and ", its.size, "=", size);
   if (!number || !count || *number >= *count || *count > (1U << 16U)) {
-    return fail(Code::InvalidArgument,
-                cat(its.name, "'s variables contradict each other: ", they_say),
-                "unset both to train on this machine alone", its.rank);
+    return invalid(cat(its.name, "'s variables contradict each other: ", they_say),
+                   "unset both to train on this machine alone", its.rank);
   }
   if (!is_here && *count > 1) {
-    return fail(Code::InvalidArgument, cat(they_say, ", but torchrun has not started this process"),
-                "start the others with `paceline join`, and unset both here", its.rank);
+    return invalid(cat(they_say, ", but torchrun has not started this process"),
+                   "start the others with `paceline join`, and unset both here", its.rank);
   }
   JobScheduler scheduler{.name = its.name,
                          .rank = static_cast<std::uint32_t>(*number),
@@ -133,8 +132,7 @@ Result<JobScheduler> look_for(const Variables& its) {
 Status check_master(const JobScheduler& scheduler) {
   const std::string master = variable("MASTER_ADDR");
   if (scheduler.name != "torchrun" || scheduler.size == 1 || os::can_resolve(master)) return {};
-  return fail(
-      Code::InvalidArgument,
+  return invalid(
       cat("the name of torchrun's master, \"", master, "\", cannot be resolved on ",
           os::host_name(), ", so the job's ", scheduler.size, " processes cannot form a run"),
       "give torchrun the master's IP address, with --master-addr or --local-addr", "MASTER_ADDR");
@@ -152,10 +150,9 @@ Result<JobScheduler> find_job_scheduler() {
   }
   // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
   if (const auto size = parse_uint(variable("PMI_SIZE")); size && *size > 1) {
-    return fail(Code::InvalidArgument,
-                cat("an mpirun that is not Open MPI's has started ", *size, " processes"),
-                "use Open MPI's, or unset PMI_SIZE and start the others with `paceline join`",
-                "PMI_SIZE");
+    return invalid(cat("an mpirun that is not Open MPI's has started ", *size, " processes"),
+                   "use Open MPI's, or unset PMI_SIZE and start the others with `paceline join`",
+                   "PMI_SIZE");
   }
   return JobScheduler{};
 }

@@ -81,9 +81,9 @@ Status check_own_settings(const store::RunSpec& own, const store::RunSpec& run,
     if (key.value == value || !names_key(args, key.key)) continue;
     if (std::ranges::count(paths, key.key, &store::DataPath::key) > 0) continue;
     if (std::ranges::find(kOwnKeys, key.key) != kOwnKeys.end()) continue;
-    return fail(Code::InvalidArgument,
-                cat("the run has decided this for all machines", value.empty() ? "" : ": ", value),
-                cat("a machine that joins may set ", join(kOwnKeys)), cat("--set ", key.key));
+    return invalid(
+        cat("the run has decided this for all machines", value.empty() ? "" : ": ", value),
+        cat("a machine that joins may set ", join(kOwnKeys)), cat("--set ", key.key));
   }
   return {};
 }
@@ -95,15 +95,13 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   if (!run) return run;
   auto spec = run;
   if (spec->cluster.servers > cluster::kMaxServerHosts && !names_key(args, "cluster.servers")) {
-    return fail(Code::InvalidArgument,
-                cat("the run may start ", spec->cluster.servers, " servers on this machine"),
-                cat("allow that with --set cluster.servers=", spec->cluster.servers));
+    return invalid(cat("the run may start ", spec->cluster.servers, " servers on this machine"),
+                   cat("allow that with --set cluster.servers=", spec->cluster.servers));
   }
   const bool has_program = !spec->is_script() && !spec->model.program.empty();
   if (has_program && !names_key(args, "model.program")) {
-    return fail(Code::InvalidArgument,
-                cat("the workers of this run are a program of its owner, ", spec->model.program),
-                "name your copy last: -- PROGRAM ARGS", "model.program");
+    return invalid(cat("the workers of this run are a program of its owner, ", spec->model.program),
+                   "name your copy last: -- PROGRAM ARGS", "model.program");
   }
   drop_programs_and_paths(*spec);
   spec->model = {.name = spec->model.name};
@@ -121,13 +119,14 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   spec->model.init_from = run->model.init_from.empty() ? "" : "(on the first machine)";
   if (!spec->data.is_builtin() && !has_program) {
     if (const std::string_view key = unnamed_data_key(*run, args); !key.empty()) {
-      return fail(Code::InvalidArgument, "this machine needs its own copy of the run's data",
-                  cat("name it. The run has ", input_words(*run)), std::string(key));
+      return invalid("this machine needs its own copy of the run's data",
+                     cat("name it. The run has ", input_words(*run)), std::string(key));
     }
     if (spec->data.partitions > 1 && !trainers::is_prepared(spec->data.path)) {
-      return fail(Code::InvalidArgument, "the run trains on partitions, and this path has none",
-                  "give --data a folder with the run's manifest.json and this machine's partitions",
-                  spec->data.path);
+      return invalid(
+          "the run trains on partitions, and this path has none",
+          "give --data a folder with the run's manifest.json and this machine's partitions",
+          spec->data.path);
     }
     const auto prepared = prepare_with_progress(*spec);
     if (!prepared) return fail(prepared.error());
@@ -144,8 +143,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
 Result<Hosting> join_run(Joining joining, const ScriptArgs& args, const Script& script,
                          const Session& session) {
   if (script.workers == 0) {
-    return fail(Code::InvalidArgument, "only the first machine may have 0 workers", "use 1 or more",
-                "-np");
+    return invalid("only the first machine may have 0 workers", "use 1 or more", "-np");
   }
   joining.application.workers = script.workers;
   joining.application.script_sha256 = script.sha256;

@@ -25,14 +25,13 @@ namespace {
 Status check_own_program(const store::RunSpec& config) {
   if (!config.is_script() &&
       (!own_data_keys(config.data).empty() || config.model.name.starts_with("mlp:"))) {
-    return fail(Code::InvalidArgument,
-                cat(config.model.program, " has its own model, and reads its data itself"),
-                "leave out --target, --hidden and the other options for tables", "model.program");
+    return invalid(cat(config.model.program, " has its own model, and reads its data itself"),
+                   "leave out --target, --hidden and the other options for tables",
+                   "model.program");
   }
   if (config.train.samples) return {};
-  return fail(Code::InvalidArgument,
-              cat("only ", config.model.program, " knows how long an epoch is"),
-              "set train.samples instead of train.epochs", "train.epochs");
+  return invalid(cat("only ", config.model.program, " knows how long an epoch is"),
+                 "set train.samples instead of train.epochs", "train.epochs");
 }
 
 // A run that may grow only needs a code that exists for some number of workers.
@@ -49,7 +48,7 @@ Result<std::unique_ptr<parameter_server::GradientCode>> plan_code(const store::R
   for (std::uint32_t more = 1; workers == Workers::MayGrow && more <= kMaxNewcomers; ++more) {
     if (auto larger = plan_with(more)) return larger;
   }
-  return fail(Code::InvalidArgument, plan.error().what, plan.error().fix, "code.scheme");
+  return invalid(plan.error().what, plan.error().fix, "code.scheme");
 }
 
 // Checks that the model can be split over the servers.
@@ -58,18 +57,16 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
   const std::uint64_t servers = config.cluster.servers;
   const std::uint64_t floats = float_count(tensors);
   const auto too_many = [&](std::uint64_t pieces, std::string_view of) {
-    return fail(
-        Code::InvalidArgument,
+    return invalid(
         cat(config.model.name, " has ", pieces, " ", of, ", too few for ", servers, " servers"),
         cat("set cluster.servers to ", pieces, " at most"), "cluster.servers");
   };
   if (floats < servers) return too_many(floats, "parameters");
   constexpr std::uint64_t kMaxShard = protocol::Limits{}.payload_bytes / sizeof(float);
   if (floats / servers >= kMaxShard) {
-    return fail(Code::InvalidArgument,
-                cat("a shard of ", floats / servers, " floats is too large for one message"),
-                cat("set cluster.servers to ", floats / kMaxShard + 1, " or more"),
-                "cluster.servers");
+    return invalid(cat("a shard of ", floats / servers, " floats is too large for one message"),
+                   cat("set cluster.servers to ", floats / kMaxShard + 1, " or more"),
+                   "cluster.servers");
   }
   if (config.code.scheme == "none") return {};
   const auto plan = plan_code(config, workers);
@@ -87,14 +84,15 @@ Status check_resumed_data(const store::RunSpec& config, const trainers::DataInfo
       store::RunFolder{config.run.resume}.checkpoints(), [](const Error&) {});
   if (!saved) return {};  // The run reports a missing or damaged checkpoint.
   if ((*saved)->inputs != data.inputs) {
-    return fail(Code::InvalidArgument, "the data differs from that of the resumed run",
-                "use the same files and options. To train that model on new data, replace --resume "
-                "by --init-from",
-                "data.path");
+    return invalid(
+        "the data differs from that of the resumed run",
+        "use the same files and options. To train that model on new data, replace --resume "
+        "by --init-from",
+        "data.path");
   }
   if ((*saved)->tensors == tensors) return {};
-  return fail(Code::InvalidArgument, "the resumed run has other layers",
-              "leave this setting out, or start a new run", "model.name");
+  return invalid("the resumed run has other layers", "leave this setting out, or start a new run",
+                 "model.name");
 }
 
 // Checks the model against the user's own data, which has been prepared.
@@ -104,14 +102,14 @@ Status check_own_model(const store::RunSpec& config, Workers workers) {
   const std::string& name = config.model.name;
   const trainers::Schema& schema = data->manifest->schema;
   if (!schema.image && trainers::find_model(name) && !config.model.is_dense()) {
-    return fail(Code::InvalidArgument, cat(name, " is a model for images"),
-                "use mlp, softmax, or --hidden WIDTHS", "model.name");
+    return invalid(cat(name, " is a model for images"), "use mlp, softmax, or --hidden WIDTHS",
+                   "model.name");
   }
   const auto tensors = trainers::tensors(name, data->shape, data->outputs);
   if (!tensors) return fail_at(tensors.error(), "model.name");
   if (schema.is_regression() && config.train.target_accuracy) {
-    return fail(Code::InvalidArgument, "a regression has no accuracy",
-                "leave out train.target_accuracy", "train.target_accuracy");
+    return invalid("a regression has no accuracy", "leave out train.target_accuracy",
+                   "train.target_accuracy");
   }
   if (auto ok = check_resumed_data(config, *data, *tensors); !ok) return ok;
   if (auto ok = check_holdings(config, workers); !ok) return ok;
@@ -126,14 +124,13 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   if (!config.model.program.empty()) return check_own_program(config);
   if (!config.data.is_builtin()) return {};  // load_config() checks it against the files.
   if (const auto keys = own_data_keys(config.data); !keys.empty()) {
-    return fail(Code::InvalidArgument,
-                cat("the run has options for your own files, but names the built-in data set ",
-                    config.data.name),
-                cat("leave out data.name, or ", join(keys)), "data.name");
+    return invalid(cat("the run has options for your own files, but names the built-in data set ",
+                       config.data.name),
+                   cat("leave out data.name, or ", join(keys)), "data.name");
   }
   if (config.data.partitions > 1) {
-    return fail(Code::InvalidArgument, "a built-in data set has no partitions",
-                "leave out data.partitions", "data.partitions");
+    return invalid("a built-in data set has no partitions", "leave out data.partitions",
+                   "data.partitions");
   }
   const auto data = trainers::find_data(config.data.name);
   if (!data) return fail_at(data.error(), "data.name");
@@ -142,13 +139,13 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   if (auto ok = check_shards(config, trainers::tensors(*layers), workers); !ok) return ok;
   if (auto ok = check_initial_model(config, trainers::tensors(*layers)); !ok) return ok;
   if (!(*data)->has_files() && !config.data.path.empty()) {
-    return fail(Code::InvalidArgument, cat((*data)->name, " is generated, and reads no files"),
-                "leave out data.path, or data.name", "data.path");
+    return invalid(cat((*data)->name, " is generated, and reads no files"),
+                   "leave out data.path, or data.name", "data.path");
   }
   if ((*data)->has_files() && config.data.path.empty() && (*data)->default_path.empty()) {
-    return fail(Code::InvalidArgument,
-                cat("no package installs ", (*data)->name, " anywhere, so data.path must be set"),
-                (*data)->fix, "data.path");
+    return invalid(
+        cat("no package installs ", (*data)->name, " anywhere, so data.path must be set"),
+        (*data)->fix, "data.path");
   }
   return {};
 }
@@ -225,10 +222,10 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
   std::string_view key = unnamed_data_key(config, args);
   if (!config.model.program.empty() && !names_key(args, "model.program")) key = "model.program";
   if (key.empty()) return {};
-  return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
-              cat("if you trust it, add ", input_words(config),
-                  config.model.program.empty() ? "" : ", with the program's arguments"),
-              std::string(key));
+  return invalid("a run's folder may choose no program and no path",
+                 cat("if you trust it, add ", input_words(config),
+                     config.model.program.empty() ? "" : ", with the program's arguments"),
+                 std::string(key));
 }
 
 }  // namespace
@@ -270,8 +267,8 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
   const auto check = [&](store::RunSpec config) -> Status {
     config.data.prepared = prepared;
     if (with_data && config.is_script()) {
-      return fail(Code::InvalidArgument, "this run trains a script",
-                  cat("type: paceline run --resume RUN ", config.model.name), "model.script");
+      return invalid("this run trains a script",
+                     cat("type: paceline run --resume RUN ", config.model.name), "model.script");
     }
     // A script's code may need workers that join later.
     if (auto ok = check_names(config, config.is_script() ? Workers::MayGrow : workers); !ok)

@@ -35,16 +35,16 @@ Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
   if (!*model) return {};
   const auto schema = trainers::parse_schema((*model)->inputs);
   if (!schema) {
-    return fail(Code::InvalidArgument, "that run has not trained on a table or on own images",
-                "name another run", "--init-from");
+    return invalid("that run has not trained on a table or on own images", "name another run",
+                   "--init-from");
   }
   const auto name =
       trainers::model_with((*model)->tensors, schema->input_shape(), schema->outputs());
   if (!name) return fail_at(name.error(), (*model)->file);
   given.data.schema = trainers::to_json(*schema).dump();
   if (given.data.schema.size() > kMaxSchemaBytes) {
-    return fail(Code::InvalidArgument, "that model has too many columns and categories",
-                "train a new model", "--init-from");
+    return invalid("that model has too many columns and categories", "train a new model",
+                   "--init-from");
   }
   given.model.name = *name;
   return std::vector<store::Override>{{"model.name", *name}, {"data.schema", given.data.schema}};
@@ -59,9 +59,9 @@ Status check_options_apply(const store::RunSpec::Data& data, const trainers::Sch
   std::string reason;
   if (schema != nullptr) {
     if (!data.schema.empty() && trainers::parse_schema(data.schema) != *schema) {
-      return fail(Code::InvalidArgument, "this data was encoded for another model",
-                  "name the original files, or add --init-from to `paceline partition` too",
-                  data.path);
+      return invalid("this data was encoded for another model",
+                     "name the original files, or add --init-from to `paceline partition` too",
+                     data.path);
     }
     reason = "this data is prepared already";
     std::erase(unused, "data.schema");
@@ -79,8 +79,8 @@ Status check_options_apply(const store::RunSpec::Data& data, const trainers::Sch
     keep_only({"data.image_size"});
   }
   if (unused.empty()) return {};
-  return fail(Code::InvalidArgument, cat(reason, ", so ", join(unused), " would have no effect"),
-              "leave that out", data.path);
+  return invalid(cat(reason, ", so ", join(unused), " would have no effect"), "leave that out",
+                 data.path);
 }
 
 struct StepDefaults {

@@ -65,26 +65,24 @@ Status check_holdings(const store::RunSpec& spec, Workers workers) {
   const auto data = trainers::find_parts(spec.data.prepared);
   if (!data) return fail(data.error());
   if (const std::size_t count = data->manifest.partitions.size(); count != spec.data.partitions) {
-    return fail(Code::InvalidArgument,
-                cat(spec.data.path, " has ", counted(count, "partition"),
-                    ", but the run has data.partitions = ", spec.data.partitions),
-                "all machines need the same manifest.json from `paceline partition`",
-                "data.partitions");
+    return invalid(cat(spec.data.path, " has ", counted(count, "partition"),
+                       ", but the run has data.partitions = ", spec.data.partitions),
+                   "all machines need the same manifest.json from `paceline partition`",
+                   "data.partitions");
   }
   if (data->holds_all()) return workers == Workers::MayGrow ? Status{} : verify_all(*data);
   const std::string lacks =
       cat(spec.data.path, " lacks ", name_partitions(absent_partitions(*data)));
   if (!spec.splits_data()) {
     const bool has_code = spec.code.scheme != "none";
-    return fail(Code::InvalidArgument,
-                cat(lacks, ", but ", has_code ? spec.code.scheme : spec.sync.policy,
-                    " needs all data on each machine"),
-                "copy all partitions here, or train with --sync bsp or --code frc:s=1",
-                has_code ? "code.scheme" : "sync.policy");
+    return invalid(cat(lacks, ", but ", has_code ? spec.code.scheme : spec.sync.policy,
+                       " needs all data on each machine"),
+                   "copy all partitions here, or train with --sync bsp or --code frc:s=1",
+                   has_code ? "code.scheme" : "sync.policy");
   }
   if (workers == Workers::MayGrow) return {};
-  return fail(Code::InvalidArgument, cat(lacks, ", and no other machine can join"),
-              "add --open, or copy all partitions here", "data.path");
+  return invalid(cat(lacks, ", and no other machine can join"),
+                 "add --open, or copy all partitions here", "data.path");
 }
 
 std::optional<std::uint32_t> stragglers_of_partitions(const store::RunSpec& spec) {

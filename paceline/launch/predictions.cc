@@ -146,8 +146,8 @@ Result<TrainedModel> load_model(const PredictRequest& request, const MakePredict
                 "load its .safetensors file in your own program", (*model)->file);
   }
   if (request.probabilities && schema->is_regression()) {
-    return fail(Code::InvalidArgument, "a regression has no probabilities",
-                "leave it out, or train with --task classification", "--probabilities");
+    return invalid("a regression has no probabilities",
+                   "leave it out, or train with --task classification", "--probabilities");
   }
   const trainers::Shape shape = schema->input_shape();
   const auto name = trainers::model_with((*model)->tensors, shape, schema->outputs());

@@ -66,12 +66,12 @@ Status find_file(const std::string& name, bool is_executable, Script& script) {
   script.sha256 = fingerprint(*text);
   if (!is_executable) return {};
   if (!text->starts_with("#!") && !text->starts_with("\177ELF")) {
-    return fail(Code::InvalidArgument, cat(name, " does not name its interpreter"),
-                "begin it with a line such as #!/bin/sh", "--no-python");
+    return invalid(cat(name, " does not name its interpreter"),
+                   "begin it with a line such as #!/bin/sh", "--no-python");
   }
   if (!os::can_execute(name)) {
-    return fail(Code::InvalidArgument, cat(name, " is not executable"),
-                cat("type: chmod +x ", quoted(name)), "--no-python");
+    return invalid(cat(name, " is not executable"), cat("type: chmod +x ", quoted(name)),
+                   "--no-python");
   }
   script.program = store::absolute_path(name);
   script.arguments.erase(script.arguments.begin());
@@ -123,12 +123,10 @@ bool is_our_option(const std::string& name, const std::string& value) {
 
 Result<Script> find_script(const ScriptArgs& args) {
   if (args.script.empty()) {
-    return fail(Code::InvalidArgument, "a script is missing",
-                "name it last, followed by its arguments", "SCRIPT");
+    return invalid("a script is missing", "name it last, followed by its arguments", "SCRIPT");
   }
   if (args.is_module && args.no_python) {
-    return fail(Code::InvalidArgument, "only Python can run a module",
-                "leave out -m or --no-python", "--no-python");
+    return invalid("only Python can run a module", "leave out -m or --no-python", "--no-python");
   }
   const auto python = find_python();
   if (!python && !args.no_python) return fail(python.error());

@@ -42,8 +42,8 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
     return run;
   }
   if (config.cluster.workers == 0) {
-    return fail(Code::InvalidArgument, "nobody trains with 0 workers",
-                "add --on HOSTS or --open, or use 1 or more", "-np");
+    return invalid("nobody trains with 0 workers", "add --on HOSTS or --open, or use 1 or more",
+                   "-np");
   }
   if (auto ok = check_closed(args, config, scheduler.size); !ok) return fail(ok.error());
   if (scheduler.size > 1) {
@@ -104,8 +104,8 @@ Result<std::shared_ptr<JobFolder>> open_job(const RunArgs& args, const Workload&
                                             const std::string& scheduled) {
   const std::string name = args.job.empty() ? scheduled : args.job;
   if (name.empty() || name.starts_with('.') || name.find('/') != name.npos) {
-    return fail(Code::InvalidArgument, "this job needs a name",
-                "add --job NAME, without a slash or a leading dot", "--resume auto");
+    return invalid("this job needs a name", "add --job NAME, without a slash or a leading dot",
+                   "--resume auto");
   }
   const double lost_after = with_own_setting(args, "cluster.lost_after").cluster.lost_after;
   auto job =
@@ -115,9 +115,8 @@ Result<std::shared_ptr<JobFolder>> open_job(const RunArgs& args, const Workload&
   if (!first) return fail(first.error());
   // A batch file may train several models under one ID.
   if (*first == command || !args.job.empty()) return job;
-  return fail(Code::InvalidArgument,
-              cat("the job ", name, " began with another script, configuration or arguments"),
-              "give each training its own --job NAME", "--resume auto");
+  return invalid(cat("the job ", name, " began with another script, configuration or arguments"),
+                 "give each training its own --job NAME", "--resume auto");
 }
 
 // Returns true if a scheduler such as Kubernetes starts and replaces each process by itself.
@@ -190,7 +189,7 @@ Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
 Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkload& find_workload,
                            const Session& session) {
   if (!args.job.empty() && args.resume != "auto")
-    return fail(Code::InvalidArgument, "only --resume auto uses a job's name", "add it", "--job");
+    return invalid("only --resume auto uses a job's name", "add it", "--job");
   if (scheduler.name.empty()) warn_of_unused_machines();
   if (scheduler.locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
   const std::string scheduled = job_of_scheduler();

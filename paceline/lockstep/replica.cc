@@ -131,8 +131,7 @@ bool holds_replica(const core::Checkpoint& checkpoint) {
 Result<Replica> from_checkpoint(const core::Checkpoint& checkpoint,
                                 const protocol::Enroll& script) {
   if (!holds_replica(checkpoint)) {
-    return fail(Code::InvalidArgument, "the checkpoint comes from the parameter server",
-                "add --sync POLICY");
+    return invalid("the checkpoint comes from the parameter server", "add --sync POLICY");
   }
   const auto start = parse_json_or_null(checkpoint.start, kLocalJson);
   const auto has = [&](const char* key) { return start.is_object() && start.contains(key); };
@@ -144,10 +143,9 @@ Result<Replica> from_checkpoint(const core::Checkpoint& checkpoint,
     return damaged;
   }
   if (start["units"] != script.global_batch) {
-    return fail(Code::InvalidArgument,
-                cat("its batches have ", script.global_batch,
-                    " samples, and those of the checkpoint ", start["units"].dump()),
-                "resume with the batch size that the run began with");
+    return invalid(cat("its batches have ", script.global_batch,
+                       " samples, and those of the checkpoint ", start["units"].dump()),
+                   "resume with the batch size that the run began with");
   }
   const std::uint64_t epoch_steps = std::max<std::uint64_t>(script.epoch_steps, 1);
   if (auto ok = fits(checkpoint, script.tensors, epoch_steps); !ok) return fail(ok.error());

@@ -26,8 +26,8 @@ bool is_of_host(char c) {
 
 Result<Address> parse_address(std::string_view text) {
   const auto wrong = [&](std::string_view what) {
-    return fail(Code::InvalidArgument, cat("the address \"", text.substr(0, 300), "\" ", what),
-                "write host:port, [::1]:port or unix:path");
+    return invalid(cat("the address \"", text.substr(0, 300), "\" ", what),
+                   "write host:port, [::1]:port or unix:path");
   };
   if (text.starts_with(kUnix)) {
     const std::string_view name = text.substr(kUnix.size());
@@ -55,8 +55,8 @@ Result<Address> parse_address(std::string_view text) {
 Result<Address> parse_tcp_address(std::string_view text) {
   auto address = parse_address(text);
   if (!address || address->kind == Address::Kind::Tcp) return address;
-  return fail(Code::InvalidArgument, cat("the address \"", text, "\" is not on the network"),
-              "write host:port or [::1]:port");
+  return invalid(cat("the address \"", text, "\" is not on the network"),
+                 "write host:port or [::1]:port");
 }
 
 std::string to_string(const Address& address) {
@@ -87,8 +87,8 @@ Result<JoinToken> parse_join_token(std::string_view text) {
   const bool is_whole = slash != text.npos && slash + 1 < text.size();
   if (!is_whole || !address) {
     // The error does not quote the text, which may be a token with a typo.
-    return fail(Code::InvalidArgument, "expected ADDRESS:PORT/TOKEN",
-                "copy it from the machine on which the run was started");
+    return invalid("expected ADDRESS:PORT/TOKEN",
+                   "copy it from the machine on which the run was started");
   }
   return JoinToken{std::string(text.substr(0, slash)), std::string(text.substr(slash + 1))};
 }

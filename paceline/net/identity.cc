@@ -52,7 +52,7 @@ Result<Identity> Identity::draw() {
 Result<Identity> Identity::parse(std::string_view secret) {
   const auto seed = protocol::parse_secret(secret);
   // The error does not quote the text, which may be a key with a typo.
-  if (!seed) return fail(Code::InvalidArgument, "the key is not 64 hexadecimal digits");
+  if (!seed) return invalid("the key is not 64 hexadecimal digits");
   Identity identity;
   identity.secret_ = protocol::secret_hex(*seed);
   identity.fingerprint_ = fingerprint_of(key_pair_of(identity).get());

@@ -103,15 +103,14 @@ Result<std::string> request(const std::string& address, const Credentials& crede
                             const std::string& question, Duration timeout,
                             const std::stop_token& stop) {
   if (question.size() > max_body_bytes(PacketKind::Request)) {
-    return fail(Code::InvalidArgument,
-                cat("a request of ", question.size(), " bytes is too large"));
+    return invalid(cat("a request of ", question.size(), " bytes is too large"));
   }
   if (credentials.identity) {
     const Call call{address, {.key = credentials.peer_key, .token = {}}, question};
     return run_call<std::string>(call, &*credentials.identity, timeout, stop, converse);
   }
   if (!credentials.peer_key.empty()) {
-    return fail(Code::InvalidArgument, "a gateway proves its key only to a client with a key");
+    return invalid("a gateway proves its key only to a client with a key");
   }
   return run_call<std::string>({address, {.key = {}, .token = credentials.token}, question},
                                nullptr, timeout, stop, converse);
@@ -126,7 +125,7 @@ Result<AnswerTiming> time_request(const JoinToken& run, const std::string& quest
 }
 
 Status probe(const std::string& address, const std::string& key, Duration timeout) {
-  if (key.empty()) return fail(Code::InvalidArgument, "a probe needs a key");
+  if (key.empty()) return invalid("a probe needs a key");
   const auto result = run_call<std::string>({address, {.key = key, .token = {}}, std::nullopt},
                                             nullptr, timeout, {}, converse);
   if (!result) return fail(result.error());

@@ -48,7 +48,7 @@ protocol::Nonce fresh_nonce() {
 Result<Address> parse_unix_address(const std::string& text) {
   auto address = parse_address(text);
   if (!address || address->kind == Address::Kind::Unix) return address;
-  return fail(Code::InvalidArgument, cat(text, " is not a Unix socket"), "write unix:PATH");
+  return invalid(cat(text, " is not a Unix socket"), "write unix:PATH");
 }
 
 }  // namespace

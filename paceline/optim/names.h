@@ -19,7 +19,7 @@ struct Named {
 };
 
 inline tl::unexpected<Error> bad_key(std::string_view key, std::string what, std::string fix) {
-  return fail(Code::InvalidArgument, std::move(what), std::move(fix), cat("optimizer.", key));
+  return invalid(std::move(what), std::move(fix), cat("optimizer.", key));
 }
 
 template <typename T>

@@ -29,8 +29,8 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> con
     begin += part.count;
     if (!is_trained(part.kind)) continue;
     if (part.group >= configs.size()) {
-      return fail(Code::InvalidArgument, cat("no optimizer for group ", part.group,
-                                             " of the parameters, there are ", configs.size()));
+      return invalid(cat("no optimizer for group ", part.group, " of the parameters, there are ",
+                         configs.size()));
     }
     if (part.kind == TensorKind::Table) {
       if (auto ok = check_for_table(configs[part.group]); !ok) return fail(ok.error());
@@ -43,8 +43,8 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> con
 
 Status ShardOptimizer::check(std::span<const Hyperparameters> scheduled) const {
   if (!scheduled.empty() && scheduled.size() != configs_.size()) {
-    return fail(Code::InvalidArgument, cat("it has ", scheduled.size(),
-                                           " parameter groups, the run has ", configs_.size()));
+    return invalid(
+        cat("it has ", scheduled.size(), " parameter groups, the run has ", configs_.size()));
   }
   for (std::size_t g = 0; g < scheduled.size(); ++g) {
     if (auto ok = check_change(configs_[g], scheduled[g].config); !ok) return ok;

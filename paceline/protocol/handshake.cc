@@ -70,7 +70,7 @@ Result<Secret> parse_secret(std::string_view hex) {
     secret[i] = static_cast<std::byte>(16 * high + low);
   }
   // The error does not quote the text, which may be a secret with a typo.
-  if (!good) return fail(Code::InvalidArgument, "the job's secret is not 64 hexadecimal digits");
+  if (!good) return invalid("the job's secret is not 64 hexadecimal digits");
   return secret;
 }
 

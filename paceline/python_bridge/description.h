@@ -83,7 +83,7 @@ std::invoke_result_t<Read&, const nlohmann::json&> with_description(const std::s
     if (!description) return fail(description.error());
     return read(*description);
   } catch (const std::exception& problem) {
-    return fail(Code::InvalidArgument, problem.what());
+    return invalid(problem.what());
   }
 }
 

@@ -32,11 +32,10 @@ Status check_rows(const core::Table& table, std::span<const std::int64_t> rows,
   const auto outside = std::ranges::find_if(
       rows, [&](std::int64_t row) { return row < 0 || row >= std::int64_t{table.rows}; });
   if (outside != rows.end()) {
-    return fail(Code::InvalidArgument,
-                cat("row ", *outside, " is outside a table of ", table.rows, " rows"));
+    return invalid(cat("row ", *outside, " is outside a table of ", table.rows, " rows"));
   }
   if (floats == rows.size() * table.columns) return {};
-  return fail(Code::InvalidArgument, cat(floats, " values do not fit ", rows.size(), " rows"));
+  return invalid(cat(floats, " values do not fit ", rows.size(), " rows"));
 }
 
 }  // namespace
@@ -297,8 +296,7 @@ Result<parameter_server::BatchResult> Exchange::compute_gradient(
   if (over_) return fail(Code::Cancelled, "the script has ended");
   if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
   if (!last_.hyperparameters.empty()) return last_;
-  return fail(Code::InvalidArgument, "the gradient is not finite",
-              "a smaller learning rate may help");
+  return invalid("the gradient is not finite", "a smaller learning rate may help");
 }
 
 }  // namespace paceline::python_bridge

@@ -27,7 +27,7 @@ Result<protocol::Enroll> enroll_of(const nlohmann::json& description) {
   script.batching = description.at("batching").dump();
   script.profile = profile_of(description);
   if (const std::string_view problem = protocol::validate(script); !problem.empty())
-    return fail(Code::InvalidArgument, cat("the script has ", problem));
+    return invalid(cat("the script has ", problem));
   return script;
 }
 

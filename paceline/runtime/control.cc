@@ -169,8 +169,7 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
   auto port =
       check_run(*hello, application).and_then([&] { return open_port(run, application, *hello); });
   // The run has not refused anything, and another try would fail in the same way.
-  if (!port)
-    return fail(Code::InvalidArgument, port.error().what, port.error().fix, port.error().where);
+  if (!port) return invalid(port.error().what, port.error().fix, port.error().where);
   const auto offered = offered_address(**port, application);
   if (!offered) return fail(offered.error());
   const core::LinkStats link = measure_link(run).value_or(core::LinkStats{});
@@ -197,7 +196,7 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
   if (!welcome) return fail(welcome.error());
   const cluster::Host* const self = welcome->map.find_key(join.offer.key);
   if (self == nullptr || self->offer.workers != application.workers)
-    return fail(Code::InvalidArgument, "the run's map does not have this machine with its workers");
+    return invalid("the run's map does not have this machine with its workers");
   Admission admission{.run = welcome->run,
                       .config = welcome->config,
                       .address = run.address,
@@ -260,9 +259,9 @@ Result<net::Identity> read_owner_key(const std::filesystem::path& file) {
   if (!text) return fail(text.error());
   auto key = net::Identity::parse(trim(*text));
   if (key) return key;
-  return fail(Code::InvalidArgument, "this is not an owner's key",
-              "copy owner.key from the run's folder on the machine that has started the run",
-              file.string());
+  return invalid("this is not an owner's key",
+                 "copy owner.key from the run's folder on the machine that has started the run",
+                 file.string());
 }
 
 }  // namespace paceline::runtime

@@ -18,10 +18,10 @@ Result<std::unique_ptr<DataSetClient>> DataSetClient::start(int from_agent, Work
   const auto config = store::read_run_spec(folder.now().config().string());
   if (!config) return fail(config.error());
   if (config->cluster.main_first) {
-    return fail(Code::InvalidArgument,
-                "paceline.partitioned() waits for the other scripts, but --main-first starts them "
-                "only after the main one",
-                "leave out --main-first");
+    return invalid(
+        "paceline.partitioned() waits for the other scripts, but --main-first starts them "
+        "only after the main one",
+        "leave out --main-first");
   }
   const Duration timeout =
       from_seconds(config->cluster.join_timeout + config->cluster.start_timeout);

@@ -189,23 +189,22 @@ void RequestHandler::answer(const Question& question, const AskCheckpoint& piece
 Status RequestHandler::check(const AskJoin& join, const net::Caller& caller) const {
   const store::RunSpec& config = options_.config;
   if (join.protocol != protocol::kProtocolVersion) {
-    return fail(Code::InvalidArgument,
-                cat("it has another version of Paceline (protocol ", join.protocol,
-                    ", the run's is ", protocol::kProtocolVersion, ")"),
-                "install the same version on both");
+    return invalid(cat("it has another version of Paceline (protocol ", join.protocol,
+                       ", the run's is ", protocol::kProtocolVersion, ")"),
+                   "install the same version on both");
   }
   if (net::signer_of(join.signature, text_to_sign(join.offer, caller.token)) != join.offer.key)
-    return fail(Code::InvalidArgument, "it has not proven its key");
+    return invalid("it has not proven its key");
   if (join.script_sha256 != options_.script_sha256) {
     if (!config.is_script())
-      return fail(Code::InvalidArgument, "the run trains no script",
-                  "join without one, or put -- before a worker program");
-    return fail(Code::InvalidArgument, cat("its script is not the run's ", config.model.name),
-                "copy the script from the machine on which the run was started");
+      return invalid("the run trains no script",
+                     "join without one, or put -- before a worker program");
+    return invalid(cat("its script is not the run's ", config.model.name),
+                   "copy the script from the machine on which the run was started");
   }
   if (join.offer.workers == 0 || join.offer.workers > cluster::kMaxWorkersOfHost) {
-    return fail(Code::InvalidArgument, cat("it brings ", join.offer.workers, " workers"),
-                cat("bring 1 to ", cluster::kMaxWorkersOfHost));
+    return invalid(cat("it brings ", join.offer.workers, " workers"),
+                   cat("bring 1 to ", cluster::kMaxWorkersOfHost));
   }
   return {};
 }

@@ -104,12 +104,12 @@ Result<Request> parse_join(const Json& json) {
   if (join.offer.name.empty()) join.offer.name = "a machine";
   const std::string& key = join.offer.key;
   if (key.size() != 64 || boost::algorithm::hex_lower(bytes_of_hex(key)) != key) {
-    return fail(Code::InvalidArgument, "the machine has sent no valid key");
+    return invalid("the machine has sent no valid key");
   }
   const std::string& address = join.offer.address;
   if (!address.empty() &&
       port_of(address.starts_with(':') ? cat("caller", address) : address) == 0) {
-    return fail(Code::InvalidArgument, "the machine has sent no valid address");
+    return invalid("the machine has sent no valid address");
   }
   return join;
 }
@@ -152,8 +152,8 @@ Result<Request> parse_request(std::string_view text) {
   if (ask == "save") return core::SaveNow{};
   if (ask == "revoke") return cluster::Revoke{};
   if (ask == "remove") return cluster::Remove{short_text(json, "machine", kMaxAddress)};
-  return fail(Code::InvalidArgument, "the run does not understand the request",
-              "install the same version of Paceline on both machines");
+  return invalid("the run does not understand the request",
+                 "install the same version of Paceline on both machines");
 }
 
 // ---- answers ----
@@ -232,8 +232,8 @@ Result<std::string> advertised_address(const std::string& given, std::uint16_t p
   for (const std::string& address : {given, cat(given, ":", port), tcp_address(given, port)}) {
     if (port_of(address) != 0) return address;
   }
-  return fail(Code::InvalidArgument, cat("\"", given, "\" is not a valid address"),
-              "write HOST or HOST:PORT, such as 203.0.113.7:7077", "--advertise");
+  return invalid(cat("\"", given, "\" is not a valid address"),
+                 "write HOST or HOST:PORT, such as 203.0.113.7:7077", "--advertise");
 }
 
 }  // namespace paceline::runtime

@@ -78,14 +78,12 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   const core::Checkpoint& checkpoint = **found;
   const std::uint64_t budget = *config.train.samples;
   if (checkpoint.seed != config.run.seed) {
-    return fail(Code::InvalidArgument,
-                cat("the run ", config.run.resume, " began with run.seed = ", checkpoint.seed),
-                "leave run.seed out", "run.seed");
+    return invalid(cat("the run ", config.run.resume, " began with run.seed = ", checkpoint.seed),
+                   "leave run.seed out", "run.seed");
   }
   if (budget > 0 &&
       checkpoint.in_units(checkpoint.samples + checkpoint.samples_skipped) >= budget) {
-    return fail(
-        Code::InvalidArgument,
+    return invalid(
         cat("the run ", config.run.resume, " has trained all its ", budget, " ", config.unit()),
         cat("to train longer, add --set train.samples=", 2 * budget), "--resume");
   }
@@ -399,8 +397,7 @@ int run_worker(const std::string& folder, std::uint32_t index,
     auto parts = make(process.config());
     if (!parts) return fail(parts.error());
     if (parts->inputs.size() > protocol::kMaxList) {
-      return fail(
-          Code::InvalidArgument,
+      return invalid(
           cat("the description of the model's inputs exceeds ", protocol::kMaxList, " bytes"),
           "use fewer columns, or a shorter text");
     }

@@ -126,8 +126,7 @@ Status RunProcess::read_job() {
     const bool is_ready = os::await_data({in_.get()}, kJobTimeout).front();
     lines = agent_.read();
     if (lines.empty() && (!is_ready || agent_.closed())) {
-      return fail(Code::InvalidArgument, "no job on standard input",
-                  "`paceline train` starts this program");
+      return invalid("no job on standard input", "`paceline train` starts this program");
     }
   }
   auto job = parse_job(lines.front());

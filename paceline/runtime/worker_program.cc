@@ -40,19 +40,17 @@ Make with_arguments(const Make& make, std::span<const std::string> arguments) {
 Result<WorkerParts> with_valid_partitions(WorkerParts parts) {
   const auto& [sizes, held, names] = parts.partitions;
   if (sizes.empty() && held.empty()) return parts;
-  const auto wrong = [](std::string what, std::string fix) {
-    return fail(Code::InvalidArgument, std::move(what), std::move(fix));
-  };
   if (const std::string_view fault = protocol::validate(parts.partitions); !fault.empty()) {
-    return wrong(cat("the model's `partitions` has ", fault),
-                 cat("give at most ", protocol::kMaxPartitions,
-                     " positive sizes, and the held indices from 0 in ascending order"));
+    return invalid(cat("the model's `partitions` has ", fault),
+                   cat("give at most ", protocol::kMaxPartitions,
+                       " positive sizes, and the held indices from 0 in ascending order"));
   }
-  if (held.empty()) return wrong("this host holds no partition", "check --data, and `held`");
+  if (held.empty()) return invalid("this host holds no partition", "check --data, and `held`");
   const std::uint64_t sum = std::reduce(sizes.begin(), sizes.end());
   if (sum == parts.dataset_size) return parts;
-  return wrong(cat("the partitions have ", sum, " samples, but `samples` is ", parts.dataset_size),
-               "count all partitions in both, also those of other hosts");
+  return invalid(
+      cat("the partitions have ", sum, " samples, but `samples` is ", parts.dataset_size),
+      "count all partitions in both, also those of other hosts");
 }
 
 }  // namespace

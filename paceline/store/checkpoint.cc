@@ -56,8 +56,7 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
   for (const Tensor& tensor : checkpoint.tensors) {
     const Dtype* type = find_dtype(tensor.saved_as);
     if (type == nullptr) {
-      return fail(Code::InvalidArgument,
-                  cat(tensor.name, " cannot be saved as \"", tensor.saved_as, "\""));
+      return invalid(cat(tensor.name, " cannot be saved as \"", tensor.saved_as, "\""));
     }
     Entry entry{.name = tensor.name,
                 .type = type,
@@ -79,7 +78,7 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
   std::size_t have = 0;
   for (const core::Checkpoint::Shard& shard : checkpoint.shards) have += shard.parameters().size();
   if (have != at) {
-    return fail(Code::InvalidArgument, cat("expected ", at, " values for the model, got ", have));
+    return invalid(cat("expected ", at, " values for the model, got ", have));
   }
   for (std::size_t v = 1; have > 0 && v < checkpoint.shards.front().vectors(); ++v) {
     entries.state.push_back({cat("optimizer.", v), float32, {at}, v, 0, at, nullptr});
@@ -119,13 +118,12 @@ Status check_format(const json& manifest, const fs::path& file) {
   const auto format = manifest.find(kFormatKey);
   const bool has_number = format != manifest.end() && format->is_number_unsigned();
   if (has_number && *format == kCheckpointFormat) return {};
-  return fail(Code::InvalidArgument,
-              cat("this checkpoint has ",
-                  has_number ? cat("format ", format->get<std::uint64_t>()) : "no format number",
-                  ", but this version of Paceline reads only format ", kCheckpointFormat),
-              "use the version of Paceline that wrote it, or start a new run. A script can load "
-              "the weights with safetensors",
-              file.string());
+  return invalid(cat("this checkpoint has ",
+                     has_number ? cat("format ", format->get<std::uint64_t>()) : "no format number",
+                     ", but this version of Paceline reads only format ", kCheckpointFormat),
+                 "use the version of Paceline that wrote it, or start a new run. A script can load "
+                 "the weights with safetensors",
+                 file.string());
 }
 
 Result<SavedModel> read_checked(const fs::path& path, const FileDigest& written) {

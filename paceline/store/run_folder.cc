@@ -235,8 +235,7 @@ Result<std::vector<fs::path>> list_folder(const fs::path& folder) {
 Result<std::vector<RunFolder>> list_runs(const fs::path& dir) {
   std::error_code error;
   if (fs::exists(dir, error) && !fs::is_directory(dir, error)) {
-    return fail(Code::InvalidArgument, "this is not a folder",
-                "give the folder of runs: --dir runs", dir.string());
+    return invalid("this is not a folder", "give the folder of runs: --dir runs", dir.string());
   }
   const auto paths = list_folder(dir);
   if (!paths) return fail(paths.error());

@@ -47,10 +47,6 @@ namespace {
 
 constexpr std::size_t kMaxFileBytes = 1 << 20;
 
-tl::unexpected<Error> wrong(std::string what, std::string fix, std::string where = {}) {
-  return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(where));
-}
-
 // ---- values: out of TOML, and as TOML ----
 
 bool read(const toml::node& node, bool& value) {
@@ -177,8 +173,8 @@ Result<T> parse_one_of(const Key& key, std::string_view word, std::initializer_l
   for (const T value : values) {
     if (word == names.emplace_back(to_string(value))) return value;
   }
-  return wrong(cat(key.name, " = \"", word, "\" is unknown"),
-               cat("use ", join(std::span(names).first(names.size() - 1)), " or ", names.back()));
+  return invalid(cat(key.name, " = \"", word, "\" is unknown"),
+                 cat("use ", join(std::span(names).first(names.size() - 1)), " or ", names.back()));
 }
 template <typename T>
 Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
@@ -202,21 +198,21 @@ Status set(const Key& key, T& member, const toml::node& node) {
   using Type = typename Held<T>::Type;
   if constexpr (kIsWord<Type>) {
     std::string word;
-    if (!read(node, word)) return wrong(cat(key.name, " is ", type_of_node(node)), "give text");
+    if (!read(node, word)) return invalid(cat(key.name, " is ", type_of_node(node)), "give text");
     const auto value = parse_word<Type>(key, word);
-    if (!value) return wrong(value.error().what, value.error().fix);
+    if (!value) return invalid(value.error().what, value.error().fix);
     member = *value;
   } else {
     Type value{};
     if (!read(node, value)) {
       const bool is_number = std::same_as<Type, double> && node.is_number();
       const bool is_same = is_number || type_of_node(node) == type_of(value);
-      return wrong(cat(key.name, is_same ? " is out of range" : cat(" is ", type_of_node(node))),
-                   advice(key.limits, value));
+      return invalid(cat(key.name, is_same ? " is out of range" : cat(" is ", type_of_node(node))),
+                     advice(key.limits, value));
     }
     if (!hold(key.limits, value)) {
-      return wrong(cat(key.name, " = ", print(value), " is not possible"),
-                   advice(key.limits, value));
+      return invalid(cat(key.name, " = ", print(value), " is not possible"),
+                     advice(key.limits, value));
     }
     member = std::move(value);
   }
@@ -289,9 +285,9 @@ Status Reader::take(const std::string& name, const toml::node& node) {
   });
   if (!taken && !is_section(name)) taken = fail(unknown(name, node.is_table()));
   if (!taken && !node.is_table()) {
-    taken = wrong(cat(name, " is a section, not ", type_of_node(node)),
-                  name == "optimizer.schedule" ? "write schedule = { name = \"cosine\" }"
-                                               : cat("write [", name, "] and its keys below"));
+    taken = invalid(cat(name, " is a section, not ", type_of_node(node)),
+                    name == "optimizer.schedule" ? "write schedule = { name = \"cosine\" }"
+                                                 : cat("write [", name, "] and its keys below"));
   }
   if (!taken) return take_table(name + ".", *node.as_table());
   return *taken ? *taken : fail_at(taken->error(), location(node));
@@ -339,13 +335,14 @@ std::size_t count_bare_dots(std::string_view text) {
 Status Reader::read_file(std::string_view text) {
   constexpr std::size_t kMaxDots = 1000;
   if (text.size() > kMaxFileBytes || count_bare_dots(text) > kMaxDots) {
-    return wrong(cat("this TOML has more than a megabyte or ", kMaxDots, " dots outside of texts"),
-                 "is it the configuration of a run?", name_);
+    return invalid(
+        cat("this TOML has more than a megabyte or ", kMaxDots, " dots outside of texts"),
+        "is it the configuration of a run?", name_);
   }
   const toml::parse_result parsed = toml::parse(text);
   if (parsed) return take_table("", parsed.table());
-  return wrong(cat("invalid TOML: ", parsed.error().description()), "see https://toml.io",
-               cat(name_, ":", parsed.error().source().begin.line));
+  return invalid(cat("invalid TOML: ", parsed.error().description()), "see https://toml.io",
+                 cat(name_, ":", parsed.error().source().begin.line));
 }
 
 Status Reader::read_override(const Override& override) {
@@ -359,7 +356,7 @@ Status Reader::read_override(const Override& override) {
       (wants_text && !parsed.table().get("value")->is_string())) {
     parsed = toml::parse(cat("value = ", print(override.value)));
     if (parsed.table().get("value")->value_or("") != override.value) {
-      return wrong("the value is not valid text", "give UTF-8", option_);
+      return invalid("the value is not valid text", "give UTF-8", option_);
     }
   }
   if (auto ok = take(override.key, *parsed.table().get("value")); !ok) return ok;
@@ -389,44 +386,46 @@ Status Reader::read_defaults(const SpecDefaults& defaults) {
 Status check_train(const RunSpec& config) {
   const RunSpec::Train& train = config.train;
   if (!train.samples && !train.epochs) {
-    return wrong("the run has no budget", "set train.samples (150000, say) or train.epochs");
+    return invalid("the run has no budget", "set train.samples (150000, say) or train.epochs");
   }
   if (train.samples && train.epochs) {
-    return wrong("train.samples and train.epochs are both set", "keep one of them", "train.epochs");
+    return invalid("train.samples and train.epochs are both set", "keep one of them",
+                   "train.epochs");
   }
   if (train.samples == 0 && config.model.program.empty()) {
-    return wrong("train.samples = 0 has no end", "give a positive integer", "train.samples");
+    return invalid("train.samples = 0 has no end", "give a positive integer", "train.samples");
   }
   if (config.is_script() && train.batch_size != 1) {
-    return wrong("train.batch_size must be 1 for a script",
-                 "leave it out, and set the batch size in the script's loader", "train.batch_size");
+    return invalid("train.batch_size must be 1 for a script",
+                   "leave it out, and set the batch size in the script's loader",
+                   "train.batch_size");
   }
   if (train.max_steps && !config.is_script()) {
-    return wrong("train.max_steps is only for `paceline run`", "set train.samples or train.epochs",
-                 "train.max_steps");
+    return invalid("train.max_steps is only for `paceline run`",
+                   "set train.samples or train.epochs", "train.max_steps");
   }
   if (train.max_steps && config.is_lockstep()) {
-    return wrong("--max-steps needs --sync or --code",
-                 "leave it out, and set the limit in the script. In lockstep, each worker's loop "
-                 "runs every step",
-                 "train.max_steps");
+    return invalid("--max-steps needs --sync or --code",
+                   "leave it out, and set the limit in the script. In lockstep, each worker's loop "
+                   "runs every step",
+                   "train.max_steps");
   }
   if (train.stop_at_target && !train.target_accuracy) {
-    return wrong("train.stop_at_target needs a target", "set train.target_accuracy",
-                 "train.stop_at_target");
+    return invalid("train.stop_at_target needs a target", "set train.target_accuracy",
+                   "train.stop_at_target");
   }
   if (train.target_accuracy && !train.evaluate) {
-    return wrong("train.target_accuracy needs an evaluator", "leave train.evaluate at true",
-                 "train.evaluate");
+    return invalid("train.target_accuracy needs an evaluator", "leave train.evaluate at true",
+                   "train.evaluate");
   }
   if (train.patience > 0 && !train.evaluate) {
-    return wrong("train.patience needs an evaluator",
-                 "set train.patience = 0, or leave train.evaluate at true", "train.evaluate");
+    return invalid("train.patience needs an evaluator",
+                   "set train.patience = 0, or leave train.evaluate at true", "train.evaluate");
   }
   if (config.is_script() && (train.patience > 0 || !config.model.init_from.empty())) {
-    return wrong("train.patience and model.init_from are only for `paceline train`",
-                 "a script stops early and loads its weights by itself",
-                 train.patience > 0 ? "train.patience" : "model.init_from");
+    return invalid("train.patience and model.init_from are only for `paceline train`",
+                   "a script stops early and loads its weights by itself",
+                   train.patience > 0 ? "train.patience" : "model.init_from");
   }
   return {};
 }
@@ -434,7 +433,7 @@ Status check_train(const RunSpec& config) {
 Status check_parameter_server(const RunSpec& config) {
   const RunSpec::Sync& given = config.sync;
   if (const auto policy = sync::make_policy(given.policy); !policy) {
-    return wrong(policy.error().what, policy.error().fix, "sync.policy");
+    return invalid(policy.error().what, policy.error().fix, "sync.policy");
   }
   const bool has_code = config.code.scheme != "none";
   const std::string other_engine =
@@ -443,8 +442,8 @@ Status check_parameter_server(const RunSpec& config) {
   const auto lacks = [&](const char* feature, const char* key) {
     const char* const engine = has_code ? "a gradient code runs on the parameter server, which"
                                         : "the parameter server pushes every gradient, and";
-    return wrong(cat(engine, " has no ", feature), cat("leave this setting out, or ", other_engine),
-                 key);
+    return invalid(cat(engine, " has no ", feature),
+                   cat("leave this setting out, or ", other_engine), key);
   };
   if (given.merge) return lacks("merges", "sync.merge");
   if (given.split_batches == SplitBatches::On && !config.is_script())
@@ -457,19 +456,19 @@ Status check_parameter_server(const RunSpec& config) {
   if (given.compression_type() == Compression::BFloat16)
     return lacks("bf16 compression", "sync.compression");
   if (!has_code || given.policy == "bsp") return {};
-  return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
-               "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
+  return invalid(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
+                 "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
 }
 
 Status check_merge(const RunSpec& config) {
   const RunSpec::Sync& given = config.sync;
   const auto excludes = [&](const char* option, const char* key) {
-    return wrong(cat(option, " allows no merges"),
-                 cat("leave out ", option, ", or --merge",
-                     config.run.resume.empty() ? ""
-                                               : ". A resumed run keeps its earlier options, and "
-                                                 "--set sync.merge=false ends its merges"),
-                 key);
+    return invalid(cat(option, " allows no merges"),
+                   cat("leave out ", option, ", or --merge",
+                       config.run.resume.empty() ? ""
+                                                 : ". A resumed run keeps its earlier options, and "
+                                                   "--set sync.merge=false ends its merges"),
+                   key);
   };
   if (given.exact) return excludes("--exact", "sync.exact");
   if (given.force_sharing) return excludes("sync.force_sharing", "sync.force_sharing");
@@ -480,13 +479,13 @@ Status check_merge(const RunSpec& config) {
 
 Status check_lockstep(const RunSpec& config) {
   if (const auto spec = config.sync.compression; spec && is_quantized(spec->type)) {
-    return wrong(cat("only the parameter server compresses with ", compression::to_string(*spec)),
-                 "add --sync POLICY or --code CODE, or use --merge in place of this setting",
-                 "sync.compression");
+    return invalid(cat("only the parameter server compresses with ", compression::to_string(*spec)),
+                   "add --sync POLICY or --code CODE, or use --merge in place of this setting",
+                   "sync.compression");
   }
   if (config.optimizer.clip_spikes > 0) {
-    return wrong("only the parameter server clips spikes",
-                 "add --sync POLICY, or clip in the script", "optimizer.clip_spikes");
+    return invalid("only the parameter server clips spikes",
+                   "add --sync POLICY, or clip in the script", "optimizer.clip_spikes");
   }
   return config.sync.merge ? check_merge(config) : Status{};
 }
@@ -494,19 +493,19 @@ Status check_lockstep(const RunSpec& config) {
 Status check_cluster(const RunSpec& config) {
   const RunSpec::Cluster& cluster = config.cluster;
   if (cluster.workers == 0 && !config.is_script()) {
-    return wrong("cluster.workers = 0 is not possible", "give a positive integer",
-                 "cluster.workers");
+    return invalid("cluster.workers = 0 is not possible", "give a positive integer",
+                   "cluster.workers");
   }
   if (const auto size = cluster.step_floor_ms.size(); size != 0 && size != cluster.workers) {
-    return wrong(
+    return invalid(
         cat("cluster.step_floor_ms has ", size, " numbers for ", cluster.workers, " workers"),
         "give one per worker, or none", "cluster.step_floor_ms");
   }
   for (const std::string_view topic : split(cluster.accept_difference, ',')) {
     if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
-    return wrong(cat("the run compares nothing that is called '", topic, "'"),
-                 cat("use some of these: ", join_each(core::kTopics, ",")),
-                 "cluster.accept_difference");
+    return invalid(cat("the run compares nothing that is called '", topic, "'"),
+                   cat("use some of these: ", join_each(core::kTopics, ",")),
+                   "cluster.accept_difference");
   }
   return {};
 }
@@ -591,8 +590,8 @@ Result<Override> parse_override(std::string_view text) {
   const std::size_t equals = text.find('=');
   const std::string_view name = trim(text.substr(0, equals));
   if (equals == std::string_view::npos || name.empty()) {
-    return wrong(cat("'", text, "' sets nothing"),
-                 "write --set key=value, for example --set train.samples=20000", "--set");
+    return invalid(cat("'", text, "' sets nothing"),
+                   "write --set key=value, for example --set train.samples=20000", "--set");
   }
   return Override{.key = std::string(name),
                   .value = std::string(trim(text.substr(equals + 1))),
@@ -615,7 +614,7 @@ Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,
 Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides,
                               const SpecCheck& check, const SpecDefaults& defaults) {
   const auto unusable = [&](std::string what) {
-    return wrong(std::move(what), "give the path of a TOML file", path);
+    return invalid(std::move(what), "give the path of a TOML file", path);
   };
   std::error_code error;
   if (std::filesystem::is_directory(path, error)) return unusable("this is a folder");

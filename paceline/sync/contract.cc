@@ -20,10 +20,6 @@ constexpr std::size_t kConversation = 80;  // events
 
 using Make = std::function<std::unique_ptr<PolicyBase>()>;
 
-tl::unexpected<Error> violation(std::string what) {
-  return fail(Code::InvalidArgument, std::move(what));
-}
-
 // Sends each event to a policy and to a twin, and checks that both decide the same.
 class Conversation {
  public:
@@ -36,7 +32,7 @@ class Conversation {
     if (Status progress = policy_->check_progress(); !progress) return progress;
     const Decision again = twin_->try_step(event).decision;
     if (again == answer.decision) return {};
-    return violation(
+    return invalid(
         cat("the same events give another decision: '", to_string(again), "', ", again.reason));
   }
 
@@ -75,8 +71,8 @@ Status everybody_gets_on(Conversation& conversation, Time now) {
       if (Status said = conversation.say(event); !said) return said;
     }
   }
-  return violation(cat("worker ", slowest()->first, " makes no progress: ", slowest()->second,
-                       " pushes while all that may go on pushed ", kRounds, " times"));
+  return invalid(cat("worker ", slowest()->first, " makes no progress: ", slowest()->second,
+                     " pushes while all that may go on pushed ", kRounds, " times"));
 }
 
 struct Breach {
@@ -199,7 +195,7 @@ std::optional<Breach> talk(const Make& make, Rng rng, std::uint32_t workers, std
 
 Status check_contract(const Make& make, std::uint64_t seed, std::size_t events) {
   if (make()->spec().empty()) {
-    return violation("a policy has a spelling, its spec(); this one's is empty");
+    return invalid("a policy has a spelling, its spec(); this one's is empty");
   }
   const Rng rng = Rng(seed).stream("contract");
   for (std::size_t i = 0; i * kConversation < events; ++i) {

@@ -12,7 +12,7 @@ namespace {
 
 template <typename... Parts>
 tl::unexpected<Error> broken(const Parts&... parts) {
-  return fail(Code::InvalidArgument, cat(parts...));
+  return invalid(cat(parts...));
 }
 
 }  // namespace

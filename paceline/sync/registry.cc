@@ -24,9 +24,8 @@ using Made = Result<std::unique_ptr<PolicyBase>>;
 template <typename Policy>
 Made make_plain(std::string_view name, std::string_view options) {
   if (options.empty()) return std::make_unique<Policy>();
-  return fail(Code::InvalidArgument,
-              cat("policy '", name, "' takes no options, not '", options, "'"),
-              cat("write '", name, "'"));
+  return invalid(cat("policy '", name, "' takes no options, not '", options, "'"),
+                 cat("write '", name, "'"));
 }
 
 // `what` names the number in an error.
@@ -35,10 +34,9 @@ Result<std::uint32_t> parse_number(std::string_view spec, std::string_view what,
                                    std::string_view fix) {
   const std::optional<std::uint64_t> value = parse_uint(text);
   if (value && *value >= low && *value <= high) return static_cast<std::uint32_t>(*value);
-  return fail(Code::InvalidArgument,
-              cat("policy '", spec, "': expected an integer from ", low, " to ", high, " for ",
-                  what, ", got '", text, "'"),
-              std::string(fix));
+  return invalid(cat("policy '", spec, "': expected an integer from ", low, " to ", high, " for ",
+                     what, ", got '", text, "'"),
+                 std::string(fix));
 }
 
 // Makes a policy whose only option is a number.
@@ -58,7 +56,7 @@ Made make_dssp(std::string_view name, std::string_view options) {
   const std::string fix = cat("write '", name, ":3-15' (lower and upper bound in steps)");
   const std::size_t dash = options.find('-');
   if (dash == std::string_view::npos) {
-    return fail(Code::InvalidArgument, cat("policy '", spec, "' needs a range of two bounds"), fix);
+    return invalid(cat("policy '", spec, "' needs a range of two bounds"), fix);
   }
   const auto low =
       parse_number(spec, "the lower bound", options.substr(0, dash), 0, kMaxAhead, fix);
@@ -67,8 +65,7 @@ Made make_dssp(std::string_view name, std::string_view options) {
       parse_number(spec, "the upper bound", options.substr(dash + 1), 0, kMaxAhead, fix);
   if (!high) return fail(high.error());
   if (*low > *high) {
-    return fail(
-        Code::InvalidArgument,
+    return invalid(
         cat("policy '", spec, "': the lower bound ", *low, " is above the upper bound ", *high),
         cat("write '", name, ":", *high, "-", *low, "'"));
   }
@@ -96,8 +93,8 @@ Made make_elastic_bsp(std::string_view options) {
       if (!lookahead) return fail(lookahead.error());
       made.lookahead = *lookahead;
     } else {
-      return fail(
-          Code::InvalidArgument, cat("policy '", spec, "': option '", option, "' is unknown"),
+      return invalid(
+          cat("policy '", spec, "': option '", option, "' is unknown"),
           "known: a lookahead first, predictor=mean, predictor=last, points=future, points=paper");
     }
   }
@@ -201,10 +198,10 @@ tl::unexpected<Error> unknown(std::string_view name) {
   std::vector<std::string> accepted = names;
   for (const auto& [alias, ours] : kAliases) accepted.emplace_back(alias);
   const std::string near = nearest(name, accepted);
-  return fail(Code::InvalidArgument,
-              name.empty() ? std::string("a policy's name is missing")
-                           : cat("policy '", name, "' is unknown"),
-              cat(near.empty() ? "" : cat("did you mean '", near, "'? "), "known: ", join(names)));
+  return invalid(
+      name.empty() ? std::string("a policy's name is missing")
+                   : cat("policy '", name, "' is unknown"),
+      cat(near.empty() ? "" : cat("did you mean '", near, "'? "), "known: ", join(names)));
 }
 
 std::string_view name_of(std::string_view spec) { return spec.substr(0, spec.find(':')); }
@@ -223,8 +220,8 @@ Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec) {
   const bool has_options = name.size() < spec.size();
   const std::string_view options = has_options ? spec.substr(name.size() + 1) : std::string_view();
   if (!has_options || !options.empty()) return entry->make(options);
-  return fail(Code::InvalidArgument, cat("policy '", spec, "': expected options after the colon"),
-              cat("write '", entry->example, "'"));
+  return invalid(cat("policy '", spec, "': expected options after the colon"),
+                 cat("write '", entry->example, "'"));
 }
 
 Status check_workers(std::string_view spec, std::uint64_t workers) {
@@ -232,10 +229,9 @@ Status check_workers(std::string_view spec, std::uint64_t workers) {
   const std::string_view options = name.size() < spec.size() ? spec.substr(name.size() + 1) : "1";
   const std::uint64_t spare = name == "backup" ? parse_uint(options).value_or(0) : 0;
   if (spare == 0 || spare < workers) return {};
-  return fail(Code::InvalidArgument,
-              cat("'", spec, "' would wait for none of ", workers, " workers"),
-              workers > 1 ? cat("write 'backup:", workers - 1, "' or less")
-                          : "it needs two workers at least");
+  return invalid(cat("'", spec, "' would wait for none of ", workers, " workers"),
+                 workers > 1 ? cat("write 'backup:", workers - 1, "' or less")
+                             : "it needs two workers at least");
 }
 
 Result<std::vector<std::string>> split_policies(std::string_view list,

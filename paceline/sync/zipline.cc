@@ -66,12 +66,11 @@ Result<std::vector<double>> parse_row(std::string_view line) {
     const bool has_plus = word.starts_with('+') && !word.starts_with("+-");
     const std::optional<double> value = parse_double(word.substr(has_plus ? 1 : 0));
     if (!value) {
-      return fail(Code::InvalidArgument,
-                  cat("value ", row.size() + 1, " is ",
-                      word.empty() ? "missing"
-                                   : cat("'", word.substr(0, 40),
-                                         "', which is not a number or is out of range")),
-                  "give the times at which one worker's steps end");
+      return invalid(cat("value ", row.size() + 1, " is ",
+                         word.empty() ? "missing"
+                                      : cat("'", word.substr(0, 40),
+                                            "', which is not a number or is out of range")),
+                     "give the times at which one worker's steps end");
     }
     row.push_back(*value);
     line.remove_prefix(word.size());
@@ -92,14 +91,14 @@ Superstep<double> zipline(std::span<const std::vector<double>> rows) { return so
 
 Status check_ends(std::span<const std::vector<double>> rows) {
   if (rows.empty()) {
-    return fail(Code::InvalidArgument, "no rows", "give one row of predicted end times per worker");
+    return invalid("no rows", "give one row of predicted end times per worker");
   }
   for (std::size_t r = 0; r < rows.size(); ++r) {
     const std::vector<double>& row = rows[r];
     const auto wrong = [&](std::string what) {
-      return fail(Code::InvalidArgument, std::move(what),
-                  "give the times at which one worker's steps end: at least 0, and rising",
-                  cat("row ", r + 1));
+      return invalid(std::move(what),
+                     "give the times at which one worker's steps end: at least 0, and rising",
+                     cat("row ", r + 1));
     };
     if (row.empty()) return wrong("this row is empty");
     for (std::size_t c = 0; c < row.size(); ++c) {
@@ -120,8 +119,8 @@ Result<std::vector<std::vector<double>>> parse_end_times(std::string_view text,
   if (text.starts_with(kByteOrderMark)) text.remove_prefix(kByteOrderMark.size());
   text = text.substr(0, text.find_last_not_of(" \t\r\n") + 1);
   if (text.empty()) {
-    return fail(Code::InvalidArgument, "there is no row in it",
-                "give one row per worker, the ends of its steps, rising", file);
+    return invalid("there is no row in it",
+                   "give one row per worker, the ends of its steps, rising", file);
   }
   std::vector<std::vector<double>> matrix;
   for (const std::string_view line : split(text, '\n')) {

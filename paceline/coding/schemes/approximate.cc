@@ -94,18 +94,16 @@ Made make_approximate(Options& options, std::uint32_t workers, std::uint64_t) {
   const std::string placement = options.word("placement").value_or("groups");
   if (auto status = options.finish(); !status) return fail(status.error());
   if (placement != "groups" && placement != "cyclic") {
-    return fail(Code::InvalidArgument,
-                cat("approximate: the placement '", placement, "' is unknown"),
-                "known: groups, cyclic");
+    return invalid(cat("approximate: the placement '", placement, "' is unknown"),
+                   "known: groups, cyclic");
   }
   // This code need not be exact, so s may exceed d.
   if (auto status = check_load("approximate", workers, 0, load); !status) {
     return fail(status.error());
   }
   if (stragglers >= workers) {
-    return fail(Code::InvalidArgument,
-                cat("approximate: s=", stragglers, " of ", workers, " workers leaves nobody"),
-                cat("use s below ", workers));
+    return invalid(cat("approximate: s=", stragglers, " of ", workers, " workers leaves nobody"),
+                   cat("use s below ", workers));
   }
   std::string spec = cat("approximate:s=", stragglers, ",d=", load, ",placement=", placement);
   if (placement == "cyclic") {

@@ -22,11 +22,10 @@ Made make_frc(Options& options, std::uint32_t workers, std::uint64_t) {
     return fail(status.error());
   }
   if (workers % size != 0) {
-    return fail(Code::InvalidArgument,
-                cat("frc:s=", stragglers, " needs groups of ", size, " workers, and ", workers,
-                    " is not a multiple of that"),
-                cat("take ", neighbours(workers, size), " workers, or 'grouped:s=", stragglers,
-                    "', which takes any number"));
+    return invalid(cat("frc:s=", stragglers, " needs groups of ", size, " workers, and ", workers,
+                       " is not a multiple of that"),
+                   cat("take ", neighbours(workers, size), " workers, or 'grouped:s=", stragglers,
+                       "', which takes any number"));
   }
   return grouped_code(cat("frc:s=", stragglers), workers, stragglers, size);
 }

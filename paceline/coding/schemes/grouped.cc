@@ -114,20 +114,18 @@ Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t straggl
   const std::uint32_t components = load - stragglers;
   const std::string what = cat(spec, " of ", workers, " workers");
   if (1.0 * workers * load * components > kMaxWeights) {
-    return fail(Code::InvalidArgument,
-                cat(what, " has ", fixed(1.0 * workers * load * components, 0),
-                    " weights (at most ", fixed(kMaxWeights, 0), ")"),
-                "use a smaller d");
+    return invalid(cat(what, " has ", fixed(1.0 * workers * load * components, 0),
+                       " weights (at most ", fixed(kMaxWeights, 0), ")"),
+                   "use a smaller d");
   }
   auto inner = components > 1 ? make_inner(load, components) : nullptr;
   const double worst = inner ? inner->worst_amplification() : 1;
   if (!(worst <= kMaxOfGroup)) {
-    return fail(Code::InvalidArgument,
-                cat(what,
-                    " is ill-conditioned: in a bad set of survivors a group magnifies "
-                    "rounding ",
-                    times(worst), " (at most ", kMaxOfGroup, ")"),
-                cat("use a smaller d, down to d=", stragglers + 1, ", or a smaller s"));
+    return invalid(cat(what,
+                       " is ill-conditioned: in a bad set of survivors a group magnifies "
+                       "rounding ",
+                       times(worst), " (at most ", kMaxOfGroup, ")"),
+                   cat("use a smaller d, down to d=", stragglers + 1, ", or a smaller s"));
   }
   auto groups = make_groups(workers, load);
   std::vector<std::vector<double>> encoding;
@@ -147,15 +145,15 @@ Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t straggl
 }
 
 Made repetition_code(std::string spec, const std::vector<std::vector<std::uint32_t>>& assignment) {
-  const auto invalid = fail(Code::InvalidArgument, cat(spec, " has invalid groups"));
-  if (assignment.empty() || assignment.size() > kMaxWorkers) return invalid;
+  const auto bad_groups = invalid(cat(spec, " has invalid groups"));
+  if (assignment.empty() || assignment.size() > kMaxWorkers) return bad_groups;
   CodeShape shape{.workers = static_cast<std::uint32_t>(assignment.size())};
   std::vector<std::vector<std::uint32_t>> groups;
   std::vector<std::vector<double>> encoding;
   std::vector<std::uint32_t> covered;
   for (std::uint32_t worker = 0; worker < shape.workers; ++worker) {
     const std::vector<std::uint32_t>& partitions = assignment[worker];
-    if (partitions.empty() || !std::ranges::is_sorted(partitions)) return invalid;
+    if (partitions.empty() || !std::ranges::is_sorted(partitions)) return bad_groups;
     if (worker == 0 || partitions != assignment[worker - 1]) {
       groups.emplace_back();
       covered.insert(covered.end(), partitions.begin(), partitions.end());
@@ -167,7 +165,7 @@ Made repetition_code(std::string spec, const std::vector<std::vector<std::uint32
   shape.partitions = static_cast<std::uint32_t>(covered.size());
   std::ranges::sort(covered);
   for (std::uint32_t partition = 0; partition < shape.partitions; ++partition) {
-    if (covered[partition] != partition) return invalid;
+    if (covered[partition] != partition) return bad_groups;
   }
   shape.stragglers = shape.workers;
   for (const auto& group : groups)

@@ -55,15 +55,14 @@ Made make_heterogeneous(Options& options, std::uint32_t workers, std::uint64_t s
     return fail(status.error());
   }
   if (!text) {
-    return fail(Code::InvalidArgument, "heterogeneous needs speeds, one per worker",
-                "write for example 'heterogeneous:s=1,speeds=1/1/2/4'");
+    return invalid("heterogeneous needs speeds, one per worker",
+                   "write for example 'heterogeneous:s=1,speeds=1/1/2/4'");
   }
   const auto speeds = parse_speeds(*text, workers);
   if (!speeds) {
-    return fail(Code::InvalidArgument,
-                cat("heterogeneous: speeds '", *text, "' are not ", workers,
-                    " numbers from 0.000001 to 1000000 with '/' between them"),
-                "write for example 'speeds=1/1/2/4' for four workers");
+    return invalid(cat("heterogeneous: speeds '", *text, "' are not ", workers,
+                       " numbers from 0.000001 to 1000000 with '/' between them"),
+                   "write for example 'speeds=1/1/2/4' for four workers");
   }
   const std::string spec =
       cat("heterogeneous:s=", stragglers, ",d=", replication, ",k=", partitions, ",speeds=", *text);

@@ -19,14 +19,12 @@ Status check_page_token(const std::string& token) {
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._~-";
   constexpr const char* kFix = "make one: openssl rand -hex 16";
   if (token.size() < kShortest || token.find_first_not_of(kLetters) != token.npos) {
-    return fail(Code::InvalidArgument,
-                cat("the dashboard's token needs ", kShortest, " or more letters and digits"), kFix,
-                kTokenVariable);
+    return invalid(cat("the dashboard's token needs ", kShortest, " or more letters and digits"),
+                   kFix, kTokenVariable);
   }
   if (trim(variable(kJoinVariable)).ends_with("/" + token)) {
-    return fail(Code::InvalidArgument,
-                "the dashboard's token is sent in plain text, so it must not be the join token",
-                kFix, kTokenVariable);
+    return invalid("the dashboard's token is sent in plain text, so it must not be the join token",
+                   kFix, kTokenVariable);
   }
   return {};
 }
@@ -41,9 +39,9 @@ Result<std::string> open_page(monitoring::Monitor& monitor,
   if (page) {
     const auto address = net::parse_tcp_address(*page);
     if (!address) {
-      return fail(Code::InvalidArgument, cat("expected HOST:PORT, got '", *page, "'"),
-                  "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off",
-                  "--dashboard");
+      return invalid(cat("expected HOST:PORT, got '", *page, "'"),
+                     "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off",
+                     "--dashboard");
     }
     options.address = *address;
   }

@@ -19,8 +19,8 @@ constexpr Duration kTick = std::chrono::milliseconds(250);
 
 Status same_training(const protocol::Enroll& own, const protocol::Enroll& run) {
   const auto differs = [](std::string what) {
-    return fail(Code::InvalidArgument, std::move(what),
-                "start the same script with the same arguments and data on all machines");
+    return invalid(std::move(what),
+                   "start the same script with the same arguments and data on all machines");
   };
   if (Status agrees = core::check_agreement(own, run); !agrees) return agrees;
   if (own.global_batch != run.global_batch) {
@@ -213,7 +213,7 @@ Status Coordinator::admit(const protocol::Enroll& script) {
   if (script_) return same_training(script, *script_);
   const std::uint64_t floats = float_count(script.tensors);
   if (floats == 0 || floats >= protocol::kMaxFloats) {
-    return fail(Code::InvalidArgument, "its model is empty or too large");
+    return invalid("its model is empty or too large");
   }
   core::RunHistory& history = run_.options.history;
   std::optional<Replica> first;

@@ -83,9 +83,8 @@ Status Startup::check_initial_model(const protocol::Join& join) const {
   if (!initial) return fail(initial.error());
   const Status same = *initial ? core::has_tensors(**initial, join.tensors) : Status{};
   if (same) return {};
-  return fail(Code::InvalidArgument,
-              cat("the run of --init-from has another model: ", same.error().what),
-              "use the same model, or leave out --init-from");
+  return invalid(cat("the run of --init-from has another model: ", same.error().what),
+                 "use the same model, or leave out --init-from");
 }
 
 std::optional<core::Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {

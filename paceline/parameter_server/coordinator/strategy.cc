@@ -64,35 +64,34 @@ Status Strategy::check(const protocol::Join& join) const {
   if (partitions_ && count != *partitions_) {
     const std::string has = cat("its data has ", counted(count, "partition"));
     if (is_script) {
-      return fail(Code::InvalidArgument, cat(has, ", but the run's has ", *partitions_),
-                  "all scripts of a run must call paceline.partitioned() for the same data set");
+      return invalid(cat(has, ", but the run's has ", *partitions_),
+                     "all scripts of a run must call paceline.partitioned() for the same data set");
     }
-    return fail(Code::InvalidArgument, cat(has, ", but data.partitions is ", *partitions_),
-                cat("give it the run's data, or start the run with --set data.partitions=", count));
+    return invalid(
+        cat(has, ", but data.partitions is ", *partitions_),
+        cat("give it the run's data, or start the run with --set data.partitions=", count));
   }
   // A script's dataset_size counts the positions of its batches.
   const bool adds_up =
       is_script || sizes.empty() || std::reduce(sizes.begin(), sizes.end()) == join.dataset_size;
   if (!adds_up || (!holders_.sizes().empty() && sizes != holders_.sizes())) {
-    return fail(Code::InvalidArgument, "its partitions have other sizes than those of the run",
-                "give all machines partitions of the same data set");
+    return invalid("its partitions have other sizes than those of the run",
+                   "give all machines partitions of the same data set");
   }
   const bool will_split = count > 1 && !partition_code_.empty();
   if (join.reads_ahead > 0 && (code() || will_split)) {
-    return fail(Code::InvalidArgument,
-                "it reads ahead, but a gradient code leases one step at a time");
+    return invalid("it reads ahead, but a gradient code leases one step at a time");
   }
   if (will_split) return {};
   if (code() && has_tables(join.tensors)) return fail(no_code_for_tables(options_.code));
   if (is_script && count > 1) {
-    return fail(Code::InvalidArgument, "this run's method cannot train on paceline.partitioned()",
-                "train with --sync bsp or --code frc:s=1");
+    return invalid("this run's method cannot train on paceline.partitioned()",
+                   "train with --sync bsp or --code frc:s=1");
   }
   if (held.size() == sizes.size()) return {};
-  return fail(Code::InvalidArgument,
-              cat("it holds ", held.size(), " of ", sizes.size(),
-                  " partitions, and this run's method needs all partitions on each host"),
-              "copy the others to it, or train with --sync bsp or --code frc:s=1");
+  return invalid(cat("it holds ", held.size(), " of ", sizes.size(),
+                     " partitions, and this run's method needs all partitions on each host"),
+                 "copy the others to it, or train with --sync bsp or --code frc:s=1");
 }
 
 void Strategy::take(WorkerId worker, const core::Machine& host, const protocol::Join& join) {

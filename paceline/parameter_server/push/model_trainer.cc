@@ -22,7 +22,7 @@ Result<std::vector<std::uint64_t>> ModelTrainer::samples_of(const BatchRequest& 
   const auto& [sizes, held, names] = info_.partitions;
   const bool is_held = batch.partitions.empty() ? held.size() == sizes.size()
                                                 : std::ranges::includes(held, batch.partitions);
-  if (!is_held) return fail(Code::InvalidArgument, "this worker lacks a partition of the batch");
+  if (!is_held) return invalid("this worker lacks a partition of the batch");
   const core::PartitionedOrder order(batch.seed,
                                      sizes.empty() ? std::vector{info_.dataset_size} : sizes);
   std::vector<std::uint64_t> samples;
@@ -69,9 +69,8 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   }
   if (*result->is_finite) return BatchResult{.loss = result->loss, .reduction = reduction};
   if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
-  return fail(Code::InvalidArgument,
-              cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),
-              "if training has diverged, lower optimizer.lr");
+  return invalid(cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),
+                 "if training has diverged, lower optimizer.lr");
 }
 
 }  // namespace paceline::parameter_server

@@ -87,8 +87,8 @@ class PlainEncoder : public GradientEncoder {
     if (norm < double{std::numeric_limits<float>::max()} ||
         std::ranges::all_of(gradient, is_finite))
       return norm;
-    return fail(Code::InvalidArgument, "the gradient is not finite in float32",
-                "if training has diverged, lower the learning rate");
+    return invalid("the gradient is not finite in float32",
+                   "if training has diverged, lower the learning rate");
   }
 
   BufferPool& pool_;
@@ -123,7 +123,7 @@ Result<std::shared_ptr<GradientEncoder>> make_group_encoder(const EncoderOptions
   const auto& groups = options.coding.partitions;
   if (slot >= groups.size() || groups[slot].empty() ||
       std::ranges::max(groups[slot]) >= options.partition_sizes.size()) {
-    return fail(Code::InvalidArgument, "the run's code is for other partitions");
+    return invalid("the run's code is for other partitions");
   }
   const auto plain = std::make_shared<GroupEncoder>(options, groups[slot]);
   return with_tables(with_quantization(plain, options, groups[slot].front()), options);
@@ -138,7 +138,7 @@ class PlainMerger final : public PushMerger {
     const std::size_t bytes = size_of(payload);
     const std::size_t wanted = push.samples > 0 ? size_ * sizeof(float) : 0;
     if (bytes == wanted) return {};
-    return fail(Code::InvalidArgument, cat("it has ", bytes, " bytes, this shard wants ", wanted));
+    return invalid(cat("it has ", bytes, " bytes, this shard wants ", wanted));
   }
 
   // Merges block by block, so that a block stays in the cache until the parameters are updated.
@@ -147,7 +147,7 @@ class PlainMerger final : public PushMerger {
     constexpr std::size_t kBlock = 4096;
     std::vector<optim::Weighted> all;
     if (update.weights.size() != pushes.size()) {
-      return fail(Code::InvalidArgument, "told to apply a push without a weight");
+      return invalid("told to apply a push without a weight");
     }
     for (std::size_t i = 0; i < pushes.size(); ++i) {
       const Payload& payload = pushes[i]->payload;

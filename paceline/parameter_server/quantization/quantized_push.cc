@@ -160,8 +160,8 @@ Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
   const std::size_t count = codec.count();
   const MutablePayload gradient = pool.take(count * sizeof(float));
   if (!codec.decode(payload->bytes(), floats(gradient))) {
-    return fail(Code::InvalidArgument,
-                cat(size_of(payload), " quantized bytes do not fit a shard of ", count, " floats"));
+    return invalid(
+        cat(size_of(payload), " quantized bytes do not fit a shard of ", count, " floats"));
   }
   return Payload(gradient);
 }

@@ -19,7 +19,7 @@ std::span<const T> take_front(std::span<const std::byte>& bytes, std::size_t cou
 
 Result<Rows> take_rows(const TablePart& part, std::span<const std::byte>& bytes) {
   const auto wrong = [&](const std::string& what) {
-    return fail(Code::InvalidArgument, cat("table ", part.table, " has ", what));
+    return invalid(cat("table ", part.table, " has ", what));
   };
   const std::size_t size = bytes.size();
   if (size < sizeof(std::uint32_t)) return wrong("no count of rows");
@@ -86,7 +86,7 @@ Result<RowSection> decode_rows(std::span<const TablePart> parts, Payload payload
     section.tables.push_back(*rows);
   }
   if (bytes.empty()) return section;
-  return fail(Code::InvalidArgument, cat(bytes.size(), " bytes follow the last row"));
+  return invalid(cat(bytes.size(), " bytes follow the last row"));
 }
 
 SplitPayload split_payload(const Payload& payload, std::uint64_t row_bytes) {

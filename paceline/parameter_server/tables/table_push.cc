@@ -34,8 +34,8 @@ class RowCollector final : public Trainer {
       rows.coalesce();
       if (is_finite(rows.values())) continue;
       if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
-      return fail(Code::InvalidArgument, "the gradient of a table is not finite",
-                  "if training has diverged, lower the learning rate");
+      return invalid("the gradient of a table is not finite",
+                     "if training has diverged, lower the learning rate");
     }
     return result;
   }

@@ -34,7 +34,7 @@ void DataSetQuery::take(const protocol::Message& message) {
   if (const auto* set = std::get_if<protocol::DataSet>(&message)) {
     answer_ = set->partitions;
   } else if (const auto* expelled = std::get_if<protocol::Expelled>(&message)) {
-    if (expelled->incarnation == 0) answer_ = fail(Code::InvalidArgument, expelled->why);
+    if (expelled->incarnation == 0) answer_ = invalid(expelled->why);
   } else if (const auto* finish = std::get_if<protocol::Finish>(&message)) {
     out_.emit(core::Stop{ExitCode::Ok, finish->why});
   }

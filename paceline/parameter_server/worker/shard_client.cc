@@ -45,7 +45,7 @@ Status check_shards(std::span<const protocol::Shard> shards, std::span<const Ten
     ++fitting;
   }
   if (fitting == shards.size() && end == floats) return {};
-  return fail(Code::InvalidArgument, "the coordinator's shards do not fit the model");
+  return invalid("the coordinator's shards do not fit the model");
 }
 
 ShardClient::ShardClient(core::Outbox& out, ServerLinks& links, Incarnation incarnation,

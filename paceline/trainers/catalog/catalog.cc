@@ -30,9 +30,8 @@ Result<std::vector<std::int64_t>> parse_widths(std::string_view text) {
   for (const std::string_view part : split(text, ',')) {
     const std::uint64_t width = parse_uint(trim(part)).value_or(0);
     if (width == 0 || width > kMaxWidth || widths.size() == kMaxLayers) {
-      return fail(Code::InvalidArgument,
-                  cat("expected layer widths such as 64,32, got '", text, "'"),
-                  cat("give at most ", kMaxLayers, " widths from 1 to ", kMaxWidth));
+      return invalid(cat("expected layer widths such as 64,32, got '", text, "'"),
+                     cat("give at most ", kMaxLayers, " widths from 1 to ", kMaxWidth));
     }
     widths.push_back(static_cast<std::int64_t>(width));
   }
@@ -180,17 +179,15 @@ Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classe
   constexpr std::int64_t kMax = 1 << 16;  // Beyond any real model, yet nothing overflows.
   const auto sane = [](std::int64_t n) { return n >= 1 && n <= kMax; };
   if (!sane(image.channels) || !sane(image.height) || !sane(image.width) || !sane(classes)) {
-    return fail(Code::InvalidArgument,
-                cat("images of ", to_string(image), " in ", classes, " classes are invalid"),
-                cat("each number is from 1 to ", kMax));
+    return invalid(cat("images of ", to_string(image), " in ", classes, " classes are invalid"),
+                   cat("each number is from 1 to ", kMax));
   }
   Network network(image);
   build(network, classes);
   if (network.error().empty()) return network.layers();
-  return fail(Code::InvalidArgument,
-              cat(name, " on images of ", to_string(image),
-                  ": the images are too small for the model: ", network.error()),
-              "use a smaller model or larger images");
+  return invalid(cat(name, " on images of ", to_string(image),
+                     ": the images are too small for the model: ", network.error()),
+                 "use a smaller model or larger images");
 }
 
 std::span<const Model> models() {
@@ -234,8 +231,8 @@ Result<const Model*> find_model(std::string_view name) {
     names.push_back(model.name);
   }
   const std::string near = nearest(name, names);
-  return fail(Code::InvalidArgument, cat("no model is called \"", name, "\""),
-              near.empty() ? cat("there are ", join(names)) : cat("did you mean ", near, "?"));
+  return invalid(cat("no model is called \"", name, "\""),
+                 near.empty() ? cat("there are ", join(names)) : cat("did you mean ", near, "?"));
 }
 
 Result<std::vector<Layer>> layers_of(std::string_view model, const Shape& image,

@@ -236,8 +236,8 @@ std::optional<std::uint64_t> regular_file(const fs::path& path) {
 Result<std::string> folder_of(const DataSource& source, const std::string& path) {
   const std::string& folder = path.empty() ? source.default_path : path;
   if (folder.empty()) {
-    return fail(Code::InvalidArgument, cat("no path is given for the data set ", source.name),
-                "set data.path to the folder that holds its files");
+    return invalid(cat("no path is given for the data set ", source.name),
+                   "set data.path to the folder that holds its files");
   }
   std::error_code error;
   if (!fs::is_directory(folder, error)) {
@@ -400,8 +400,8 @@ Result<const DataSource*> find_data(std::string_view name) {
     names.push_back(source.name);
   }
   const std::string near = nearest(name, names);
-  return fail(Code::InvalidArgument, cat("no data set is called \"", name, "\""),
-              near.empty() ? cat("there are ", join(names)) : cat("did you mean ", near, "?"));
+  return invalid(cat("no data set is called \"", name, "\""),
+                 near.empty() ? cat("there are ", join(names)) : cat("did you mean ", near, "?"));
 }
 
 Status check_files(const DataSource& source, const std::string& path) {

@@ -19,9 +19,9 @@ Result<Value> call_user(const std::function<Value(Argument)>& function, const Gi
   try {
     return function(argument);
   } catch (const std::exception& error) {
-    return fail(Code::InvalidArgument, cat("the program threw an exception: ", error.what()));
+    return invalid(cat("the program threw an exception: ", error.what()));
   } catch (...) {
-    return fail(Code::InvalidArgument, "the program threw an exception of an unknown type");
+    return invalid("the program threw an exception of an unknown type");
   }
 }
 
@@ -34,32 +34,29 @@ std::vector<Tensor> tensors_of(const Model& model) {
 }
 
 Status check_model(const Model& model, const RunInfo& run) {
-  const auto wrong = [](std::string what, std::string fix) {
-    return fail(Code::InvalidArgument, std::move(what), std::move(fix));
-  };
-  if (model.parameters.empty()) return wrong("Model::parameters is empty", "give initial values");
+  if (model.parameters.empty()) return invalid("Model::parameters is empty", "give initial values");
   if (run.is_evaluator) return {};
-  if (!model.gradient) return wrong("Model::gradient is empty", "give a function");
+  if (!model.gradient) return invalid("Model::gradient is empty", "give a function");
   if (model.samples == 0)
-    return wrong("Model::samples is 0", "check --data, and how the program reads it");
+    return invalid("Model::samples is 0", "check --data, and how the program reads it");
   if (const std::uint64_t count = float_count(tensors_of(model));
       count != model.parameters.size()) {
-    return wrong(cat("Model::tensors has ", count, " values, but Model::parameters has ",
-                     model.parameters.size()),
-                 "fix the shapes");
+    return invalid(cat("Model::tensors has ", count, " values, but Model::parameters has ",
+                       model.parameters.size()),
+                   "fix the shapes");
   }
   std::set<std::string> names;
   for (const TensorInfo& tensor : model.tensors) {
     if (!names.insert(tensor.name).second)
-      return wrong(cat("two tensors are called '", tensor.name, "'"), "rename one");
+      return invalid(cat("two tensors are called '", tensor.name, "'"), "rename one");
     const bool has_rows = !tensor.shape.empty() && std::ranges::min(tensor.shape) > 0;
     if (tensor.is_table && !(has_rows && tensor.shape.front() <= kMaxTableRows)) {
-      return wrong(cat("the table '", tensor.name, "' has no rows, or more than ", kMaxTableRows),
-                   "give it the shape {rows, columns}");
+      return invalid(cat("the table '", tensor.name, "' has no rows, or more than ", kMaxTableRows),
+                     "give it the shape {rows, columns}");
     }
   }
   if (!std::ranges::is_sorted(model.tensors, {}, &TensorInfo::is_table))
-    return wrong("Model::tensors has a dense tensor behind a table", "put the tables last");
+    return invalid("Model::tensors has a dense tensor behind a table", "put the tables last");
   return {};
 }
 

@@ -65,8 +65,8 @@ Result<std::vector<Layer>> native_layers(std::string_view model, const Shape& im
                                          std::int64_t classes) {
   auto layers = layers_of(model, image, classes);
   if (!layers || is_native(model, image, classes)) return layers;
-  return fail(Code::InvalidArgument, cat("the model ", model, " has layers that are not dense"),
-              "use mlp, or train with LibTorch");
+  return invalid(cat("the model ", model, " has layers that are not dense"),
+                 "use mlp, or train with LibTorch");
 }
 
 template <typename T>
@@ -180,7 +180,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   }
 
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
-    if (task.samples.empty()) return fail(Code::InvalidArgument, "the batch has no samples");
+    if (task.samples.empty()) return invalid("the batch has no samples");
     parameters_ = task.parameters;
     const float loss = differentiate(task);
     if (task.is_cancelled()) return fail(Code::Cancelled, "the gradient was cancelled");

@@ -268,8 +268,7 @@ tl::unexpected<Error> torch_error(const std::string& doing, std::string text) {
     return fail(Code::Refused, cat(doing, ": ", text),
                 "use a smaller batch or model, or a machine with more memory");
   }
-  return fail(Code::InvalidArgument, cat(doing, ": ", text),
-              "check that model, loss and data fit together");
+  return invalid(cat(doing, ": ", text), "check that model, loss and data fit together");
 }
 
 // Runs `call`; LibTorch's exceptions become errors.
@@ -394,7 +393,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
 
 Result<std::unique_ptr<TorchTask>> make(Task task) {
   if (task.tensors.empty()) {
-    return fail(Code::InvalidArgument, "the task has no model", "see make_task");
+    return invalid("the task has no model", "see make_task");
   }
   return at_border("taking the model over",
                    [&] { return std::make_unique<TorchTask>(std::move(task)); });
@@ -408,7 +407,7 @@ Result<Task> try_make(const std::function<Task()>& make) {
 
 Result<std::unique_ptr<core::GradientSource>> make_source(Task task) {
   if (!task.loss || task.samples == 0) {
-    return fail(Code::InvalidArgument, "the task has no loss or no samples", "see make_task");
+    return invalid("the task has no loss or no samples", "see make_task");
   }
   return make(std::move(task));
 }

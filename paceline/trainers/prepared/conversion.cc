@@ -22,9 +22,8 @@ Result<std::optional<Schema>> given_schema(const store::RunSpec::Data& data) {
   const auto schema = parse_schema(data.schema);
   if (!schema) return fail_at(schema.error(), "data.schema");
   if (schema->image.has_value() == (data.name == "images")) return *schema;
-  return fail(Code::InvalidArgument,
-              cat("the earlier model was trained on ", schema->image ? "images" : "a table"),
-              "give data of that kind", "--init-from");
+  return invalid(cat("the earlier model was trained on ", schema->image ? "images" : "a table"),
+                 "give data of that kind", "--init-from");
 }
 
 // Returns the path and the stamp of each input.
@@ -111,15 +110,14 @@ Result<std::vector<Input>> inputs_of(const Conversion& conversion) {
   const bool has_file = !data.validation_path.empty();
   if (const bool needs_targets = has_file && data.has_target_file();
       needs_targets == data.validation_target.empty()) {
-    return fail(Code::InvalidArgument,
-                needs_targets ? "the validation data needs a file of targets too"
-                              : "--validation-target needs --validation and --target FILE.npy",
-                needs_targets ? "add --validation-target FILE.npy" : "leave it out",
-                "--validation");
+    return invalid(needs_targets ? "the validation data needs a file of targets too"
+                                 : "--validation-target needs --validation and --target FILE.npy",
+                   needs_targets ? "add --validation-target FILE.npy" : "leave it out",
+                   "--validation");
   }
   if (has_file && data.validation != store::RunSpec::Data{}.validation) {
-    return fail(Code::InvalidArgument, "the validation data replaces the random split",
-                "leave out data.validation", "--validation");
+    return invalid("the validation data replaces the random split", "leave out data.validation",
+                   "--validation");
   }
   std::vector<Input> inputs{
       {.paths = conversion.partitioning.files,
@@ -199,8 +197,8 @@ Status PartWriters::check_none_is_empty(const Manifest& manifest) const {
   if (empty == manifest.partitions.end()) return {};
   const std::uint64_t rows = manifest.training_set().rows;
   if (partitioning_.shuffled && rows > 0) {
-    return fail(Code::InvalidArgument, cat("the data has only ", counted(rows, "training sample")),
-                "take fewer partitions", "--partitions");
+    return invalid(cat("the data has only ", counted(rows, "training sample")),
+                   "take fewer partitions", "--partitions");
   }
   const auto file = static_cast<std::size_t>(empty - manifest.partitions.begin());
   const auto note =

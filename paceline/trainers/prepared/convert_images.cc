@@ -53,8 +53,7 @@ Status check_class_folders(std::span<const std::string> labels, const std::files
     const auto train = find_word({"train"});
     const auto other = find_word({"test", "valid", "val/"});
     if (train != labels.end() && other != labels.end() && train != other) {
-      return fail(
-          Code::InvalidArgument,
+      return invalid(
           cat("the subfolders ", *train, " and ", *other, " are not classes"),
           cat("use --data ", (top / *train).string(), " --validation ", (top / *other).string()),
           top.string());
@@ -69,8 +68,8 @@ Status label_by_folders(const Conversion& conversion, std::span<LabeledImages> s
                         Manifest& manifest) {
   Schema& schema = manifest.schema;
   if (!conversion.data.target.empty() || conversion.data.task == store::LearningTask::Regression) {
-    return fail(Code::InvalidArgument, "the subfolders of an image folder are its classes",
-                "leave out --target and --task", conversion.data.path);
+    return invalid("the subfolders of an image folder are its classes",
+                   "leave out --target and --task", conversion.data.path);
   }
   std::vector<std::vector<std::string>> classes;  // [sets, images]
   std::set<std::string> distinct;
@@ -106,8 +105,8 @@ Status label_by_folders(const Conversion& conversion, std::span<LabeledImages> s
 Status for_each_target(const LabeledImages& set,
                        const std::function<Status(const RowReader&)>& visit) {
   if (!set.input.target.ends_with(".npy")) {
-    return fail(Code::InvalidArgument, "an array of images needs an array of targets",
-                "add --target FILE.npy", set.input.path());
+    return invalid("an array of images needs an array of targets", "add --target FILE.npy",
+                   set.input.path());
   }
   const auto targets = open_targets(set.input.target);
   if (!targets) return fail(targets.error());
@@ -251,8 +250,7 @@ Result<Manifest> convert_images(const Conversion& conversion) {
       auto images = open_images(path);
       if (!images) return fail(images.error());
       if (!sets.empty() && (*images)->has_files() != sets.front().images->has_files()) {
-        return fail(Code::InvalidArgument, "the data mixes folders of images with arrays",
-                    "give only one kind", path);
+        return invalid("the data mixes folders of images with arrays", "give only one kind", path);
       }
       const Input single{{path}, input.target, input.splitter, input.is_validation};
       sets.push_back({single, file, std::move(*images)});

@@ -55,12 +55,12 @@ Result<CsvFormat> format_of_options(const store::RunSpec::Data& data) {
   CsvFormat format{.has_header = data.header};
   const std::string separator = data.separator == "tab" ? "\t" : data.separator;
   if (separator.size() > 1 || separator.find_first_not_of(",;\t| ") != separator.npos) {
-    return fail(Code::InvalidArgument, cat(quoted_cell(separator), " cannot separate cells"),
-                "use ',', ';', '|', ' ' or tab", "data.separator");
+    return invalid(cat(quoted_cell(separator), " cannot separate cells"),
+                   "use ',', ';', '|', ' ' or tab", "data.separator");
   }
   if (!data.decimal.empty() && data.decimal != "." && data.decimal != ",") {
-    return fail(Code::InvalidArgument, cat(quoted_cell(data.decimal), " is not a decimal mark"),
-                "use '.' or ','", "data.decimal");
+    return invalid(cat(quoted_cell(data.decimal), " is not a decimal mark"), "use '.' or ','",
+                   "data.decimal");
   }
   if (!separator.empty()) format.separator = separator.front();
   if (!data.decimal.empty()) format.decimal = data.decimal.front();
@@ -93,21 +93,20 @@ Result<LabeledRows> open_first(const store::RunSpec::Data& data, const Input& in
   if (!table) return table;
   if (data.target.empty()) {
     const RowReader& rows = *table->rows;
-    return fail(Code::InvalidArgument, "the table needs a target to predict",
-                cat("add --target COLUMN or --target FILE.npy. The last column is ",
-                    rows.has_header() ? quoted_cell(rows.columns().back()) : "-1"),
-                input.path());
+    return invalid("the table needs a target to predict",
+                   cat("add --target COLUMN or --target FILE.npy. The last column is ",
+                       rows.has_header() ? quoted_cell(rows.columns().back()) : "-1"),
+                   input.path());
   }
   const auto positions = find_columns(*table->rows, named, input.path());
   if (!positions) return fail(positions.error());
   std::set<std::size_t> seen;
   for (const std::size_t position : *positions) {
     if (seen.insert(position).second) continue;
-    return fail(Code::InvalidArgument,
-                cat("the options name the column ", quoted_cell(table->rows->columns()[position]),
-                    " twice"),
-                "name it in only one of --target, --ignore, --numeric and --categorical",
-                input.path());
+    return invalid(cat("the options name the column ",
+                       quoted_cell(table->rows->columns()[position]), " twice"),
+                   "name it in only one of --target, --ignore, --numeric and --categorical",
+                   input.path());
   }
   if (!table->separate_targets) table->target = positions->front();
   return table;
@@ -290,8 +289,8 @@ Status encode_rows(const Conversion& conversion, const Input& input, const CsvFo
   auto features = RowEncoder::bind(schema, *table->rows, input.path());
   if (!features) return fail(features.error());
   if (!table->separate_targets && features->uses(table->target)) {
-    return fail(Code::InvalidArgument, "the target is one of the model's features",
-                cat("the model predicts ", quoted_cell(schema.target.name)), "--target");
+    return invalid("the target is one of the model's features",
+                   cat("the model predicts ", quoted_cell(schema.target.name)), "--target");
   }
   TargetEncoder targets(schema, outliers_of(conversion, input));
   std::vector<float> codes(schema.features.size());

@@ -36,9 +36,8 @@ class MappedPartitions {
   Status open_samples(std::span<const std::uint64_t> samples) {
     for (const std::uint64_t sample : samples) {
       if (sample >= starts_.back()) {
-        return fail(Code::InvalidArgument,
-                    cat("the run asks for sample ", sample, " of only ", starts_.back()),
-                    "use the run's data", data_.folder.string());
+        return invalid(cat("the run asks for sample ", sample, " of only ", starts_.back()),
+                       "use the run's data", data_.folder.string());
       }
       const std::size_t index = partition_of(sample);
       if (auto ok = open(index); !ok) return ok;

@@ -20,25 +20,23 @@ fs::path draft_mark(const fs::path& folder) { return folder / ".paceline-incompl
 
 Status check_partitioning(const store::RunSpec::Data& data, const Partitioning& partitioning) {
   if (partitioning.partitions() == 0 || partitioning.partitions() > kMaxPartitions) {
-    return fail(
-        Code::InvalidArgument,
+    return invalid(
         cat("expected 1 to ", kMaxPartitions, " partitions, got ", partitioning.partitions()),
         "choose a number in that range with --partitions",
         partitioning.shuffled ? "--partitions" : "--by-file");
   }
   if (partitioning.files.size() > 1 && data.has_target_file()) {
-    return fail(Code::InvalidArgument, "a file of targets fits only one file of inputs",
-                "concatenate the arrays, or make the target a column of each file", "--target");
+    return invalid("a file of targets fits only one file of inputs",
+                   "concatenate the arrays, or make the target a column of each file", "--target");
   }
   std::set<fs::path> seen;
   for (const std::string& file : partitioning.files) {
     if (is_prepared(file)) {
-      return fail(Code::InvalidArgument, "this data is prepared already", "name the original files",
-                  file);
+      return invalid("this data is prepared already", "name the original files", file);
     }
     std::error_code error;
     if (!seen.insert(fs::weakly_canonical(file, error)).second && !error)
-      return fail(Code::InvalidArgument, "this file is named twice", "name it once", file);
+      return invalid("this file is named twice", "name it once", file);
   }
   return {};
 }
@@ -50,8 +48,8 @@ Result<os::Fd> begin_draft(const fs::path& folder) {
   const bool is_draft =
       !store::is_missing(draft_mark(folder)) && store::is_missing(manifest_file(folder));
   if (!entries->empty() && !is_draft) {
-    return fail(Code::InvalidArgument, "this folder is not empty",
-                "give --out a new folder, or delete this one", folder.string());
+    return invalid("this folder is not empty", "give --out a new folder, or delete this one",
+                   folder.string());
   }
   os::Fd mark = os::open_to_append(draft_mark(folder), os::Append::WithoutWaiting);
   if (!mark.is_open()) {

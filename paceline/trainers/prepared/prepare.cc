@@ -163,8 +163,7 @@ Result<PreparedData> find_parts(const fs::path& folder) {
 }
 
 Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_progress) {
-  if (spec.data.path.empty())
-    return fail(Code::InvalidArgument, "the run trains on your own files", "add --data PATH");
+  if (spec.data.path.empty()) return invalid("the run trains on your own files", "add --data PATH");
   if (is_prepared(spec.data.path)) return open_prepared(spec.data.path);
   const auto name = folder_name(spec);
   if (!name) return fail(name.error());

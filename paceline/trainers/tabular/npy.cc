@@ -114,7 +114,7 @@ Result<NpyArray> NpyArray::open(const std::string& path) {
 
 // The dictionary looks like {'descr':'<f4','fortran_order':False,'shape':(569,30),}.
 Result<NpyArray> NpyArray::parse(Payload file, std::string name) {
-  const auto invalid = [&](std::string what, std::string fix) {
+  const auto damaged = [&](std::string what, std::string fix) {
     return fail(Code::Corruption, std::move(what), std::move(fix), name);
   };
   NpyArray array;
@@ -123,12 +123,12 @@ Result<NpyArray> NpyArray::parse(Payload file, std::string name) {
   const auto has = [&](std::string_view entry) { return dictionary.find(entry) != name.npos; };
   array.is_column_major_ = has("'fortran_order':True");
   if (!array.is_column_major_ && !has("'fortran_order':False"))
-    return invalid("invalid .npy file", "write it with numpy.save()");
+    return damaged("invalid .npy file", "write it with numpy.save()");
 
   const std::string_view descr = text_between(dictionary, "'descr':'", '\'');
   const Dtype* const type = std::ranges::find(kDtypes, descr, &Dtype::name);
   if (type == std::end(kDtypes)) {
-    return invalid(cat("unsupported dtype ", quoted_cell(descr)),
+    return damaged(cat("unsupported dtype ", quoted_cell(descr)),
                    "save array.astype('float32'). Labels that are text need a CSV file");
   }
   array.dtype_ = type->name;
@@ -138,12 +138,12 @@ Result<NpyArray> NpyArray::parse(Payload file, std::string name) {
   const std::string_view sides = text_between(dictionary, "'shape':(", ')');
   const auto shape = parse_shape(sides);
   if (!shape) {
-    return invalid(
+    return damaged(
         cat("expected the shape (rows, columns), got ", quoted_cell(cat("(", sides, ")"))),
         "save array.reshape(rows, -1)");
   }
   if (shape->size() > 2 && array.is_column_major_) {
-    return invalid("the array has more than two dimensions in Fortran order",
+    return damaged("the array has more than two dimensions in Fortran order",
                    "save numpy.ascontiguousarray(array)");
   }
   array.shape_ = *shape;
@@ -151,7 +151,7 @@ Result<NpyArray> NpyArray::parse(Payload file, std::string name) {
   const std::uint64_t row_bytes = array.columns_ * type->bytes;
   if (const std::size_t bytes = array.values_.size();
       bytes % row_bytes != 0 || bytes / row_bytes != array.rows()) {
-    return invalid(
+    return damaged(
         cat("expected ", array.rows(), " rows of ", row_bytes, " bytes, got ", bytes, " bytes"),
         "copy or save the file again");
   }

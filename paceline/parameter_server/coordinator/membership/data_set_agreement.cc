@@ -38,11 +38,10 @@ Status check_sizes(const protocol::OwnPartitions& own, const protocol::DataParti
   for (std::size_t p = 0; p < names.size(); ++p) {
     const std::optional<std::uint32_t> place = place_in(other, names[p]);
     if (!place || other.sizes[*place] == sizes[p]) continue;
-    return fail(Code::InvalidArgument,
-                cat("partition ", quoted_name(names[p]), " has ", sizes[p], " samples on ",
-                    printable(own.machine), ", but ", other.sizes[*place], " ", where),
-                own.is_named ? kEqualCopies
-                             : "each script of a host needs the same data, for the whole run");
+    return invalid(cat("partition ", quoted_name(names[p]), " has ", sizes[p], " samples on ",
+                       printable(own.machine), ", but ", other.sizes[*place], " ", where),
+                   own.is_named ? kEqualCopies
+                                : "each script of a host needs the same data, for the whole run");
   }
   return {};
 }
@@ -51,18 +50,17 @@ Status check_sizes(const protocol::OwnPartitions& own, const protocol::DataParti
 Result<protocol::DataPartitions> locate(const protocol::OwnPartitions& own,
                                         protocol::DataPartitions set) {
   if (set.names.empty()) {
-    return fail(Code::InvalidArgument, "the run has begun without paceline.partitioned()",
-                "use the script with which it began, or start a new run");
+    return invalid("the run has begun without paceline.partitioned()",
+                   "use the script with which it began, or start a new run");
   }
   for (const std::string& name : own.partitions.names) {
     const std::optional<std::uint32_t> place = place_in(set, name);
     if (!place) {
-      return fail(Code::InvalidArgument,
-                  cat("the run's training set has no partition ", quoted_name(name), ", but only ",
-                      list_of_names(set.names)),
-                  "the hosts that start a run define its set, so start a new run whose "
-                  "--min-machines or --on includes this host. If its data is one of these "
-                  "partitions, name it: paceline.partitioned({NAME: data})");
+      return invalid(cat("the run's training set has no partition ", quoted_name(name),
+                         ", but only ", list_of_names(set.names)),
+                     "the hosts that start a run define its set, so start a new run whose "
+                     "--min-machines or --on includes this host. If its data is one of these "
+                     "partitions, name it: paceline.partitioned({NAME: data})");
     }
     set.held.push_back(*place);
   }
@@ -96,11 +94,10 @@ Status DataSetAgreement::check_against_others(WorkerId worker,
         (own.is_named && other.is_named) || roster_.machines().share_a_host(worker, id);
     for (const std::string& name : other.partitions.names) {
       if (!may_share && place_in(own.partitions, name)) {
-        return fail(Code::InvalidArgument,
-                    cat("two hosts have a partition ", quoted_name(name),
-                        ", because a partition without a name gets that of its host"),
-                    "give each host another name with PACELINE_NAME, or name the partitions: "
-                    "paceline.partitioned({NAME: data})");
+        return invalid(cat("two hosts have a partition ", quoted_name(name),
+                           ", because a partition without a name gets that of its host"),
+                       "give each host another name with PACELINE_NAME, or name the partitions: "
+                       "paceline.partitioned({NAME: data})");
       }
       names.insert(name);
     }
@@ -108,9 +105,8 @@ Status DataSetAgreement::check_against_others(WorkerId worker,
       return ok;
   }
   if (names.size() <= protocol::kMaxPartitions) return {};
-  return fail(Code::InvalidArgument,
-              cat("the hosts have more than ", protocol::kMaxPartitions, " partitions"),
-              "combine several of them with torch.utils.data.ConcatDataset");
+  return invalid(cat("the hosts have more than ", protocol::kMaxPartitions, " partitions"),
+                 "combine several of them with torch.utils.data.ConcatDataset");
 }
 
 std::uint32_t DataSetAgreement::wanted_hosts() const {

@@ -27,8 +27,8 @@ std::uint64_t count_in(const std::string& start, const char* key) {
 }
 
 tl::unexpected<Error> misfit(std::string why) {
-  return fail(Code::InvalidArgument, std::move(why),
-              "do all processes read the same configuration and the same files?");
+  return invalid(std::move(why),
+                 "do all processes read the same configuration and the same files?");
 }
 
 // `of_run` serves a worker without optimizers of its own.

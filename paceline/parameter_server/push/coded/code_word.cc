@@ -59,8 +59,7 @@ class CodeWordMerger final : public PushMerger {
     const std::size_t wanted =
         coding::component_length(size_, code_->shape().components) * sizeof(float);
     if (bytes == wanted) return {};
-    return fail(Code::InvalidArgument,
-                cat("it has ", bytes, " bytes, a code word of this shard has ", wanted));
+    return invalid(cat("it has ", bytes, " bytes, a code word of this shard has ", wanted));
   }
 
   Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
@@ -69,7 +68,7 @@ class CodeWordMerger final : public PushMerger {
     std::vector<std::span<const float>> words;
     for (const HeldPush* push : pushes) {
       const auto slot = slot_in(coding_, push->push.worker);
-      if (!slot) return fail(Code::InvalidArgument, "told to apply the push of a spare worker");
+      if (!slot) return invalid("told to apply the push of a spare worker");
       const auto place = std::ranges::lower_bound(survivors, *slot);
       words.insert(words.begin() + (place - survivors.begin()), floats(push->payload));
       survivors.insert(place, *slot);

@@ -68,8 +68,7 @@ class DecompositionMerger final : public PushMerger {
   std::vector<std::uint32_t> ranks() const override { return tracker_.at(updates_); }
 
   Status check(const protocol::Push&, const Payload& payload, Version) override {
-    if (size_of(payload) % sizeof(float) != 0)
-      return fail(Code::InvalidArgument, "its code word ends within a float");
+    if (size_of(payload) % sizeof(float) != 0) return invalid("its code word ends within a float");
     return coding::check_decomposed(floats(payload), tensors_);
   }
 
@@ -90,7 +89,7 @@ class DecompositionMerger final : public PushMerger {
   Status merge(const protocol::Update& update, std::span<const HeldPush* const>,
                const Take& take) override {
     if (stage_ != Stage::Complete) {
-      return fail(Code::InvalidArgument, "told to apply a sum of decompositions that is not there");
+      return invalid("told to apply a sum of decompositions that is not there");
     }
     sum_.take_mean(update, take);
     return {};

@@ -33,8 +33,7 @@ Result<std::shared_ptr<GradientEncoder>> make_low_rank_maker(const EncoderOption
   for (const protocol::Shard& shard : options.shards) {
     shards.push_back(tensors_in(options.tensors, shard.begin, shard.begin + shard.count));
     if (shards.back().empty()) {
-      return fail(Code::InvalidArgument,
-                  "the coordinator cuts shards within a tensor of this model");
+      return invalid("the coordinator cuts shards within a tensor of this model");
     }
   }
   if (coding::form_under(code) == coding::LowRankForm::Sketch)
@@ -47,8 +46,7 @@ Result<std::unique_ptr<PushMerger>> make_low_rank_merger(const protocol::Configu
   std::uint64_t floats = 0;
   for (const TensorShape& tensor : configure.tensors) floats += tensor.size();
   if (floats != configure.count) {
-    return fail(Code::InvalidArgument,
-                cat("the tensors of a shard of ", configure.count, " floats have ", floats));
+    return invalid(cat("the tensors of a shard of ", configure.count, " floats have ", floats));
   }
   const coding::LowRankForm form = coding::form_under(*code.linear);
   const std::uint64_t rank = first_rank(*code.low_rank, *code.linear, configure.batch);
@@ -132,13 +130,13 @@ class Library final : public CodeLibrary {
   Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const override {
     const protocol::Coding& coding = options.coding;
     if (!slot_in(coding, options.worker)) {
-      return fail(Code::InvalidArgument, cat("the run's code is of ", coding.workers, " workers"));
+      return invalid(cat("the run's code is of ", coding.workers, " workers"));
     }
     const auto code = run_code_of(coding);
     if (!code) return fail(code.error());
     const std::uint32_t partitions = code->linear->shape().partitions;
     if (!coding.partitions.empty() && partitions != options.partition_sizes.size()) {
-      return fail(Code::InvalidArgument, cat("the run's code is for ", partitions, " partitions"));
+      return invalid(cat("the run's code is for ", partitions, " partitions"));
     }
     return code->low_rank ? make_low_rank_maker(options, *code->linear)
                           : make_code_word_maker(options, *code->linear);

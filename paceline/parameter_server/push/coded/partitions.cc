@@ -125,8 +125,7 @@ std::vector<std::span<const float>> Partitions::of_shard(std::size_t shard) cons
 
 Status check_encoded(std::span<const float> payload) {
   if (is_finite(payload)) return {};
-  return fail(
-      Code::InvalidArgument,
+  return invalid(
       "this worker's gradients are finite, but their code word is not, and would corrupt the sum",
       "if training has diverged, lower optimizer.lr");
 }

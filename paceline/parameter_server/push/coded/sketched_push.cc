@@ -107,13 +107,13 @@ class SketchMerger final : public PushMerger {
   Status check(const protocol::Push& push, const Payload& payload, Version version) override {
     if (push.mixing == hash_of(shard_.ranks, version))
       return check_size(*shard_.word, size_of(payload));
-    return fail(Code::InvalidArgument, "its sketches have another version or other ranks");
+    return invalid("its sketches have another version or other ranks");
   }
 
   Status merge(const protocol::Update& update, std::span<const HeldPush* const>,
                const Take& take) override {
     if (stage_ != Stage::Complete) {
-      return fail(Code::InvalidArgument, "told to apply a sum of sketches that is not there");
+      return invalid("told to apply a sum of sketches that is not there");
     }
     sum_.take_mean(update, take);
     return {};
@@ -159,7 +159,7 @@ class SketchMerger final : public PushMerger {
   Status check_size(const coding::LayeredWord& word, std::size_t bytes) const {
     const std::size_t wanted = word.floats(code_->shape().components) * sizeof(float);
     if (bytes == wanted) return {};
-    return fail(Code::InvalidArgument, cat("its code word has ", bytes, " bytes, not ", wanted));
+    return invalid(cat("its code word has ", bytes, " bytes, not ", wanted));
   }
 
   bool has_version(const WorkerPushes& worker, const ServerView& view) const {
