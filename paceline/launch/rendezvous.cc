@@ -129,9 +129,7 @@ Result<std::string> Rendezvous::ask_store(const std::string& text) const {
 
 Status Rendezvous::publish(const std::vector<net::JoinToken>& keys) {
   if (!given_.empty() || std::exchange(has_published_, true)) return {};
-  std::vector<std::string> words;
-  for (const net::JoinToken& key : keys) words.push_back(net::to_string(key));
-  const std::string text = join(words, " ");
+  const std::string text = join_each(keys, " ", [](auto& key) { return net::to_string(key); });
   const Status written = os::write_secret(file_, text);
   return uses_store_ ? ask_store(text).map([](const std::string&) {}) : written;
 }

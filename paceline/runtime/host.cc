@@ -1,10 +1,8 @@
 #include "paceline/runtime/host.h"
 
 #include <algorithm>
-#include <condition_variable>
 #include <map>
 #include <memory>
-#include <mutex>
 #include <set>
 #include <system_error>
 #include <thread>
@@ -12,6 +10,7 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/base/wait.h"
 #include "paceline/cluster/agent.h"
 #include "paceline/cluster/best_model_search.h"
 #include "paceline/cluster/hosts.h"
@@ -57,18 +56,10 @@ cluster::Options options_of_agent(const HostOptions& host, const net::Identity& 
 }
 
 std::string process_list(const std::vector<Children::Listed>& children, std::int64_t epoch) {
-  auto list = monitoring::Json::array();
-  for (const auto& [node, pid] : children) {
-    list.push_back(
-        {{"role", std::string(to_string(node.role))}, {"rank", node.index}, {"pid", pid}});
-  }
+  const auto list = monitoring::list_of(children, [](const auto& child) -> monitoring::Json {
+    return {{"role", to_string(child.node.role)}, {"rank", child.node.index}, {"pid", child.pid}};
+  });
   return monitoring::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
-}
-
-void sleep_unless_stopped(const std::stop_token& stop, Duration time) {
-  std::mutex mutex;
-  std::unique_lock lock(mutex);
-  std::condition_variable_any().wait_for(lock, stop, time, [] { return false; });
 }
 
 // What the run's coordinators have reported last, on whichever host.
@@ -559,7 +550,7 @@ void Host::carry_out(const cluster::FetchCheckpoint& fetch) {
       return net::request(address, credentials, to_text(piece), kPieceTimeout, stop);
     };
     const CheckpointLink link{ask, [this] { return now(); },
-                              std::bind_front(sleep_unless_stopped, stop)};
+                              [&](Duration time) { pause_for(time, stop); }};
     cluster::CheckpointFetched fetched{fetch, checkpoints_.fetch(fetch, offered, link)};
     if (!stop.stop_requested()) port().inbox().post(cluster::Input(std::move(fetched)));
   };

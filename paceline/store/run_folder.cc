@@ -29,11 +29,6 @@ tl::unexpected<Error> refused(const fs::path& path, std::string_view what, std::
   return fail(Code::Refused, std::string(what), std::move(fix), path.string());
 }
 
-tl::unexpected<Error> no_folder(const fs::path& path, const std::error_code& error) {
-  return refused(path, cat("this folder cannot be made: ", error.message()),
-                 "set run.dir to a folder that you may write to");
-}
-
 std::string stamp(std::chrono::system_clock::time_point now) {
   const std::time_t seconds = std::chrono::system_clock::to_time_t(now);
   std::tm utc{};
@@ -166,6 +161,11 @@ Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run) {
     if (id(other) == id(run)) folders.push_back(other);
   }
   return folders;
+}
+
+tl::unexpected<Error> no_folder(const fs::path& path, const std::error_code& error) {
+  return refused(path, cat("this folder cannot be made: ", error.message()),
+                 "set run.dir to a folder that you may write to");
 }
 
 Status make_sub_folders(const RunFolder& run) {

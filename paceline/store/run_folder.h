@@ -77,6 +77,8 @@ Result<std::vector<RunFolder>> folders_of_run(const RunFolder& run);
 // Makes the folder with its sub-folders, as far as they are missing. Only the user can open a
 // new folder, because it will hold the model and the keys.
 Status make_sub_folders(const RunFolder& run);
+// Says that a folder below run.dir cannot be made.
+tl::unexpected<Error> no_folder(const std::filesystem::path& path, const std::error_code& error);
 
 // Returns the path as it is seen from any working directory. Links are not resolved.
 std::string absolute_path(const std::filesystem::path& path);

@@ -40,9 +40,8 @@ std::string to_string(const Event& event) {
 std::string to_string(const Decision& decision) {
   std::vector<std::string> parts;
   for (const Apply& apply : decision.apply) {
-    std::vector<std::string> pushes;
-    for (const PushId& push : apply.pushes) pushes.push_back(shown(push));
-    parts.push_back(cat("apply ", join(pushes, "+")));
+    const auto show = [](const PushId& push) { return shown(push); };
+    parts.push_back(cat("apply ", join_each(apply.pushes, "+", show)));
   }
   for (const PushId& push : decision.drop) parts.push_back(cat("drop ", shown(push)));
   const auto add_workers = [&](std::string what, const std::vector<WorkerId>& workers) {

@@ -4,6 +4,7 @@
 #include <filesystem>
 #include <utility>
 
+#include "paceline/base/wait.h"
 #include "paceline/monitoring/server/background.h"
 #include "paceline/os/self.h"
 

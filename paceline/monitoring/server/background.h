@@ -1,12 +1,9 @@
 #pragma once
 
-#include <condition_variable>
-#include <mutex>
 #include <system_error>
 #include <thread>
 #include <utility>
 
-#include "paceline/base/time.h"
 #include "paceline/os/events.h"
 
 namespace paceline::monitoring {
@@ -21,14 +18,6 @@ std::jthread in_background(Work work) {
   } catch (const std::system_error&) {  // The run trains without this thread.
   }
   return thread;
-}
-
-// Waits for `time`. Returns false as soon as the thread should stop.
-inline bool pause_for(Duration time, const std::stop_token& stop) {
-  std::mutex mutex;
-  std::unique_lock lock(mutex);
-  std::condition_variable_any().wait_for(lock, stop, time, [] { return false; });
-  return !stop.stop_requested();
 }
 
 }  // namespace paceline::monitoring

@@ -4,6 +4,7 @@
 #include <chrono>
 #include <utility>
 
+#include "paceline/base/wait.h"
 #include "paceline/monitoring/report/outdated.h"
 #include "paceline/monitoring/server/background.h"
 #include "paceline/runtime/control.h"

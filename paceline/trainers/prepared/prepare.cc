@@ -79,11 +79,6 @@ Result<std::string> folder_name(store::RunSpec spec) {
   return cat(stem.empty() ? "data" : stem, "-", hash.hex().substr(0, 16));
 }
 
-tl::unexpected<Error> unwritable(const fs::path& folder, const std::error_code& error) {
-  return fail(Code::Refused, cat("this folder cannot be made: ", error.message()),
-              "set run.dir to a folder that you may write to", folder.string());
-}
-
 // The lock ends with its process, however that ends.
 Result<os::Fd> lock_preparations(const fs::path& cache, double seconds,
                                  const OnProgress& on_progress) {
@@ -91,7 +86,7 @@ Result<os::Fd> lock_preparations(const fs::path& cache, double seconds,
   std::error_code error;
   fs::create_directories(cache.parent_path(), error);
   if (!error) os::make_secret_folder(cache, error);
-  if (error) return unwritable(cache, error);
+  if (error) return store::no_folder(cache, error);
   const fs::path file = cache / ".lock";
   if (auto ok = os::check_no_link(file); !ok) return fail(ok.error());
   os::Fd lock = os::open_to_append(file, os::Append::WithoutWaiting);
@@ -117,7 +112,7 @@ Status convert_into(const store::RunSpec& spec, const fs::path& folder,
   std::error_code error;
   fs::remove_all(draft, error);
   if (!error) fs::create_directory(draft, error);
-  if (error) return unwritable(draft, error);
+  if (error) return store::no_folder(draft, error);
   Status done =
       convert(spec, {.files = {spec.data.path}}, draft, on_progress).and_then([&](auto manifest) {
         return store::write_file(manifest_file(draft), to_json_text(manifest));
@@ -130,7 +125,7 @@ Status convert_into(const store::RunSpec& spec, const fs::path& folder,
   if (done) {
     fs::remove_all(folder, error);
     fs::rename(draft, folder, error);
-    if (error) done = unwritable(folder, error);
+    if (error) done = store::no_folder(folder, error);
   }
   fs::remove_all(draft, error);
   return done;

@@ -87,10 +87,8 @@ std::string quoted_cell(std::string_view text) {
 
 std::string quoted_names(std::span<const std::string> names, std::size_t max_named) {
   std::vector<std::string> quoted;
-  for (const std::string& name : names.first(std::min(names.size(), max_named)))
-    quoted.push_back(quoted_cell(name));
-  const std::size_t more = names.size() - quoted.size();
-  return more == 0 ? join(quoted) : cat(join(quoted), " and ", more, " more");
+  for (const std::string& name : names) quoted.push_back(quoted_cell(name));
+  return join_first(quoted, max_named);
 }
 
 }  // namespace paceline::trainers
