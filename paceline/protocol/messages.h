@@ -7,15 +7,15 @@
 
 #include "paceline/protocol/common_messages.h"
 #include "paceline/protocol/lockstep_messages.h"
-#include "paceline/protocol/ps_messages.h"
+#include "paceline/protocol/parameter_server_messages.h"
 
 // A Message is anything that one process of a run sends to another. The transport and the simulator
 // carry this one type, so they serve both engines. A message's struct is its only definition. The
 // codec finds the fields by itself, so a writer and a reader cannot disagree about them.
 //
-// To add a message, write its struct in lockstep_messages.h, ps_messages.h or common_messages.h,
-// and append it to `MessageVariant` below. If a value has limits, add a rule to validate.h. A
-// tensor is never a field: it follows the message as a raw payload.
+// To add a message, write its struct in lockstep_messages.h, parameter_server_messages.h or
+// common_messages.h, and append it to `MessageVariant` below. If a value has limits, add a rule to
+// validate.h. A tensor is never a field: it follows the message as a raw payload.
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
