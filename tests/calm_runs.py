@@ -50,6 +50,10 @@ def _is_any(patterns, line):
     return any(re.match(f"paceline: {pattern}", line) for pattern in patterns)
 
 
+def without_delays(lines):
+    return [line for line in lines if not _is_any(DELAYS, line)]
+
+
 def check_lines(errors, folder):
     """`errors` is the standard error of a run that has ended, and `folder` is that run's folder."""
     messages = re.findall(r"^paceline: .*(?:\n .*)*", errors, re.MULTILINE)

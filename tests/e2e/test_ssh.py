@@ -260,7 +260,7 @@ def test_all_hosts_that_keep_files_share_the_last_of_six_lines(project):
     (project / "train.py").write_text(SCRIPT.replace("epochs(100_000)", "epochs(1)"))
     first, said = start(project, "box,twin", ODD, "--min-machines", "3", "--exact", "--split-batches", "on")
     assert first.wait(120) == 0, said()
-    lines = said()[said().index("paceline: steps:") :].splitlines()
+    lines = calm_runs.without_delays(said()[said().index("paceline: steps:") :].splitlines())
     assert len(lines) <= 6, said()
     assert re.search(
         "keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]
