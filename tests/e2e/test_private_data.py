@@ -109,7 +109,8 @@ def test_the_steps_stay_the_same_when_fast_scripts_take_over_partitions(tmp_path
     assert done.returncode == 0, done.stderr
     assert check_weights(tmp_path / "runs/latest")["batches"] == 48
     logs = "".join(path.read_text() for path in (tmp_path / "runs/latest/logs").glob("coordinator*"))
-    assert "a step should take" in logs
+    # If the first groups have left a worker spare, the first regrouping has the second reason, and may be the last.
+    assert re.search("training begins.* new groups .*: (a step should take|they employ more workers)", logs, re.S)
 
 
 class PrivateRun(OpenRun):
