@@ -18,7 +18,7 @@ add_executable(quick_worker e2e/quick_worker.cc)
 target_link_libraries(quick_worker PRIVATE paceline_runtime paceline_native)
 
 if(PACELINE_TORCH)
-  foreach(source train/train_dump.cc train/train_serial.cc)
+  foreach(source trainers/train_dump.cc trainers/train_serial.cc)
     cmake_path(GET source STEM name)
     add_executable(${name} ${source})
     target_link_libraries(${name} PRIVATE paceline_train)

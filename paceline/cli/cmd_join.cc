@@ -6,7 +6,7 @@
 
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
-#include "paceline/launch/console/page.h"
+#include "paceline/launch/console/dashboard.h"
 #include "paceline/launch/job_scheduler.h"
 #include "paceline/launch/joining.h"
 #include "paceline/launch/load_config.h"
@@ -58,12 +58,12 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
   const auto script =
       has_script ? launch::find_script(args) : launch::Script{.workers = args.workers.value_or(1)};
   if (!script) return fail(script.error());
-  const auto page = launch::open_page(session.monitor, args.page);
-  if (!page) return fail(page.error());
+  const auto dashboard = launch::open_dashboard(session.monitor, args.dashboard);
+  if (!dashboard) return fail(dashboard.error());
   auto hosting = launch::join_run({[&] { return std::vector{*key}; }, true, *application}, args,
                                   *script, session);
   if (!hosting) return hosting;
-  hosting->page = *page;
+  hosting->dashboard = *dashboard;
   hosting->verbose = args.verbose;
   hosting->invitation =
       has_script ? launch::script_words(args) : launch::input_words(hosting->config);

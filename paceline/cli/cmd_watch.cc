@@ -8,8 +8,8 @@
 
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
+#include "paceline/launch/console/dashboard.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/launch/console/page.h"
 #include "paceline/monitoring/server/poller.h"
 #include "paceline/os/process.h"
 
@@ -71,7 +71,7 @@ bool follow_run(const NamedRun& run, monitoring::Monitor& monitor) {
 }  // namespace
 
 int cmd_watch(const WatchArgs& args) {
-  if (args.page == "off") {
+  if (args.dashboard == "off") {
     return launch::report_error({Code::InvalidArgument, "this command only serves the dashboard",
                                  "leave it out", "--dashboard"},
                                 false);
@@ -84,9 +84,9 @@ int cmd_watch(const WatchArgs& args) {
   }
   os::block_stop_signals();
   monitoring::Monitor monitor;
-  const auto url = launch::open_page(monitor, args.page.value_or("127.0.0.1:0"));
+  const auto url = launch::open_dashboard(monitor, args.dashboard.value_or("127.0.0.1:0"));
   if (!url) return launch::report_error(url.error(), false);
-  launch::announce_page(*url);
+  launch::announce_dashboard(*url);
   if (!follow_run(*run, monitor)) return 0;
   show_end(*run, monitor);
   while (await_next_look()) {

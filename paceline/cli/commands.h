@@ -44,7 +44,7 @@ struct FetchArgs : StatusArgs {
   std::string on;
 };
 struct WatchArgs : StatusArgs {
-  std::optional<std::string> page;
+  std::optional<std::string> dashboard;
 };
 struct OwnerArgs : StatusArgs {
   std::string key;  // File with the owner's key.

@@ -204,8 +204,8 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
   add_group(options, "Hosts of --on", ssh_options(args.ssh));
   add_group(options, "Further settings",
             {{"--report FILE", "Writes an HTML report", &args.report},
-             dashboard_option(args.page),
-             page_option(args.page),
+             dashboard_option(args.dashboard),
+             page_option(args.dashboard),
              job_option(args),
              verbose_option(args.verbose)});
   return options;
@@ -276,8 +276,8 @@ std::vector<Option> run_options(launch::RunArgs& args) {
         "Sends gradients over NCCL or Gloo, or over encrypted links (auto)", &args.exchange}});
   add_group(
       options, "Further settings",
-      {dashboard_option(args.page),
-       page_option(args.page),
+      {dashboard_option(args.dashboard),
+       page_option(args.dashboard),
        job_option(args),
        {"--split-batches auto|on|off",
         "The workers divide each batch; off: each batch stays whole (auto)", &args.split_batches},
@@ -309,8 +309,8 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
       shared.is_module,
       shared.no_python,
       shared.no_attach,
-      dashboard_option(args.page),
-      page_option(args.page),
+      dashboard_option(args.dashboard),
+      page_option(args.dashboard),
       set_option(args.set),
       shared.step_floor,
       verbose_option(args.verbose)};
@@ -428,8 +428,9 @@ int main(int argc, char** argv) {
        "Serves the dashboard of a live or past run, on any of its machines.",
        {{"RUN", kLive, &watch.run},
         {"--dir DIR", kRuns, &watch.dir},
-        {"--dashboard HOST:PORT", "Address of the dashboard (127.0.0.1, a free port)", &watch.page},
-        page_option(watch.page)},
+        {"--dashboard HOST:PORT", "Address of the dashboard (127.0.0.1, a free port)",
+         &watch.dashboard},
+        page_option(watch.dashboard)},
        [&] { return cmd_watch(watch); }},
       {"status", "paceline status",
        "Prints the progress of a live run, or the results of a past run.",

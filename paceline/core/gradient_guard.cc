@@ -37,7 +37,7 @@ double GradientGuard::usual(Measure measure) const {
   return std::max({peak.recent, 0.01 * peak.old, kMinUsual[static_cast<std::size_t>(measure)]});
 }
 
-std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const Push> pushes) {
+std::optional<WorkerId> GradientGuard::check(Measure measure, std::span<const Push> pushes) {
   const auto largest =
       std::ranges::max_element(pushes, {}, [](const Push& each) { return ordered(each.norm); });
   if (!outlier_ && largest != pushes.end()) {

@@ -41,8 +41,8 @@ class GradientGuard {
 
   // Compares the pushes of one update. If one is an outlier, its worker becomes the suspect and is
   // returned, and the caller must leave that push out. Otherwise the guard updates the usual norm.
-  std::optional<WorkerId> screen(Measure measure, std::span<const Push> pushes);
-  // The run has used these pushes without screen().
+  std::optional<WorkerId> check(Measure measure, std::span<const Push> pushes);
+  // The run has used these pushes without check().
   void learn(Measure measure, std::span<const Push> pushes);
   bool has_history(Measure measure) const { return usual(measure) > 0; }
   // Returns the largest norm of a gradient that a worker may apply by itself. Returns 0, which

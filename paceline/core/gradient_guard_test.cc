@@ -12,14 +12,14 @@ TEST(GradientGuard, AHardSampleAfterTinyGradientsIsNoOutlier) {
   out.begin({}, outputs);
   RunStats stats;
   GradientGuard guard(out, stats);
-  const auto screen = [&](double norm) {
+  const auto check = [&](double norm) {
     const GradientGuard::Push pushes[] = {{{0}, 1e-6, 0.5}, {{1}, norm, 0.5}};
-    return guard.screen(GradientGuard::Measure::Gradient, pushes);
+    return guard.check(GradientGuard::Measure::Gradient, pushes);
   };
-  EXPECT_FALSE(screen(1e-6));
-  EXPECT_FALSE(screen(20));
+  EXPECT_FALSE(check(1e-6));
+  EXPECT_FALSE(check(20));
   EXPECT_GT(guard.limit(), 20);
-  EXPECT_TRUE(screen(1e4) == WorkerId{1});
+  EXPECT_TRUE(check(1e4) == WorkerId{1});
 }
 
 }  // namespace guard_test

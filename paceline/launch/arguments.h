@@ -61,7 +61,7 @@ struct ScriptArgs : ConfigArgs {
   bool no_python = false;
   bool no_attach = false;
   std::optional<std::string> accept_difference;
-  std::optional<std::string> page;  // "HOST:PORT", or "off"
+  std::optional<std::string> dashboard;  // "HOST:PORT", or "off"
 };
 struct SshArgs {
   std::string python;

@@ -10,8 +10,8 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/launch/console/dashboard.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/launch/console/page.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
 #include "paceline/launch/initial_model.h"
@@ -161,7 +161,7 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
     notify(cat(config.sync.policy, code == "none" ? "" : cat(" under ", code), ", ", workers, ", ",
                counted(config.cluster.servers, "server"), "; ", folder.path.string()));
   }
-  announce_page(hosting.page);
+  announce_dashboard(hosting.dashboard);
 }
 
 // ---- the run ----

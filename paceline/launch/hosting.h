@@ -35,7 +35,7 @@ struct Hosting {
   std::shared_ptr<JobFolder> job = {};          // Takes the rendezvous' place with --resume auto.
   bool is_aside = false;                        // See store::make_run_folder().
   std::string last_notice = {};                 // Shown after a run that has ended well.
-  std::string page = {};                        // Address from open_page().
+  std::string dashboard = {};                   // Address from open_dashboard().
   std::string report = {};                      // File for a copy of the report.
   bool json = false;
   bool verbose = false;

@@ -5,7 +5,7 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/launch/console/page.h"
+#include "paceline/launch/console/dashboard.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
 #include "paceline/launch/job_scheduler.h"
@@ -198,17 +198,18 @@ Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkl
   const Election election = elect_first_process(args, scheduler);
   scheduler.rank = election.rank;
   args.resume = election.resume;
-  // The first process of each machine stands for it, and opens a page if the user has named one.
-  if (scheduler.local > 0 || (scheduler.rank > 0 && !args.page)) args.page = "off";
-  const auto page = open_page(session.monitor, args.page);
-  if (!page && scheduler.rank == 0) return fail(page.error());
-  if (!page) notify(to_string(page.error()));
+  // The first process of each machine stands for it, and opens a dashboard if the user has named
+  // one.
+  if (scheduler.local > 0 || (scheduler.rank > 0 && !args.dashboard)) args.dashboard = "off";
+  const auto dashboard = open_dashboard(session.monitor, args.dashboard);
+  if (!dashboard && scheduler.rank == 0) return fail(dashboard.error());
+  if (!dashboard) notify(to_string(dashboard.error()));
   const auto workload = find_workload(args, scheduler);
   if (!workload) return fail(workload.error());
   auto hosting = args.resume == "auto" ? plan_job(args, scheduler, *workload, scheduled, session)
                                        : plan_by_rank(args, scheduler, *workload, session);
   if (!hosting) return hosting;
-  hosting->page = page.value_or("");
+  hosting->dashboard = dashboard.value_or("");
   hosting->verbose = args.verbose;
   hosting->compared_machines = election.machines;
   hosting->is_scheduled = scheduler.size > 1 || is_replaced_singly(args, scheduler);

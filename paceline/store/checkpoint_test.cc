@@ -82,7 +82,7 @@ std::vector<T> numbers(const SavedModel& model, const std::string& name) {
   return values;
 }
 
-// tests/train loads such files in PyTorch.
+// tests/trainers loads such files in PyTorch.
 TEST_F(CheckpointTest, KeepsNamesShapesAndTypes) {
   const core::Save save{
       .when = When::Complete,

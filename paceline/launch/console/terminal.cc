@@ -55,9 +55,9 @@ class Display {
     if (alerts_.admits(text, topic)) print_line(text);
   }
 
-  void show_page(const std::string& address) {
+  void show_dashboard(const std::string& address) {
     const std::scoped_lock lock(mutex_);
-    page_ = address;
+    dashboard_ = address;
   }
 
   void show_status(const monitoring::Json& status) {
@@ -82,7 +82,7 @@ class Display {
     window_.rows = size->rows;
     const bool is_over = monitoring::text(status, "phase") == "done";
     const std::string block =
-        (is_over ? "" : join(monitoring::status_block(status, page_, window_), "\n")) + "\n";
+        (is_over ? "" : join(monitoring::status_block(status, dashboard_, window_), "\n")) + "\n";
     os::send_message(blocks_, block);
   }
 
@@ -105,7 +105,7 @@ class Display {
   monitoring::AlertFilter alerts_;
   os::Fd blocks_;  // Socket to the Relay, if there is one.
   monitoring::Window window_;
-  std::string page_;
+  std::string dashboard_;
   std::optional<Clock::time_point> next_line_;
   std::optional<double> batches_;  // Batches done when the last line was printed.
   std::size_t lines_ = 0;
@@ -138,6 +138,6 @@ void notify_about(const std::string& text, core::Topic topic) {
   Display::instance().notify(text, topic);
 }
 void show_status(const monitoring::Json& status) { Display::instance().show_status(status); }
-void show_page(const std::string& address) { Display::instance().show_page(address); }
+void show_dashboard(const std::string& address) { Display::instance().show_dashboard(address); }
 
 }  // namespace paceline::launch

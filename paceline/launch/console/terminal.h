@@ -25,6 +25,6 @@ void notify_about(const std::string& text, core::Topic topic);
 // Shows the status of a frame, and prints its new alerts.
 void show_status(const monitoring::Json& status);
 // Adds the address of the run's dashboard to the block.
-void show_page(const std::string& address);
+void show_dashboard(const std::string& address);
 
 }  // namespace paceline::launch

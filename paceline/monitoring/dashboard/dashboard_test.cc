@@ -11,9 +11,9 @@ std::string data_in(const std::string& html) {
   return html.substr(begin, html.find('<', begin) - begin);
 }
 
-TEST(Page, ALivePageHasNoData) { EXPECT_EQ(data_in(live_html()), ""); }
+TEST(Dashboard, ALivePageHasNoData) { EXPECT_EQ(data_in(live_html()), ""); }
 
-TEST(Page, NoTextLeavesTheDataOfAReport) {
+TEST(Dashboard, NoTextLeavesTheDataOfAReport) {
   const std::string html = report_html({{"</script>", "<!--<script>\\<\xff"}});
   EXPECT_EQ(Json::parse(data_in(html)), Json({{"</script>", "<!--<script>\\<\uFFFD"}}));
 }

@@ -40,7 +40,7 @@ std::size_t count(const std::string& text, std::string_view what) {
   return found;
 }
 
-TEST(PageDataTest, ARunWithoutHistoryHasItsResultsAndEvaluations) {
+TEST(DashboardDataTest, ARunWithoutHistoryHasItsResultsAndEvaluations) {
   Json second = summary("bsp");
   second["seed"] = 2;
   const std::vector<ReportRun> runs{{summary("bsp"), "[run]\n"}, {second, ""}};
@@ -55,7 +55,7 @@ TEST(PageDataTest, ARunWithoutHistoryHasItsResultsAndEvaluations) {
   EXPECT_THAT(first.at("table"), Contains(Json::array({"test accuracy", "88.90%"})));
 }
 
-TEST(PageDataTest, ToleratesADamagedSummary) {
+TEST(DashboardDataTest, ToleratesADamagedSummary) {
   for (const char* text : {"null", "{}", R"({"policy": 3, "accuracy": 7, "steps": [null, "x"]})",
                            R"({"accuracy": [{"seconds": 1e300, "accuracy": 0.5}, null, 3]})",
                            R"({"accuracy": [{"seconds": 1, "step": -1, "loss": 0}]})"}) {

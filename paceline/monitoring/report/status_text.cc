@@ -529,7 +529,7 @@ std::string status_report(const Json& status) {
   return report;
 }
 
-std::vector<std::string> status_block(const Json& status, std::string_view page,
+std::vector<std::string> status_block(const Json& status, std::string_view dashboard,
                                       const Window& window) {
   constexpr std::size_t kMaxAlertsShown = 3;
   constexpr std::size_t kMaxMachines = 8;
@@ -544,7 +544,7 @@ std::vector<std::string> status_block(const Json& status, std::string_view page,
                                  take(block_metrics(status, window))};
   const auto alerts = block_alerts(status, window, std::min(kMaxAlertsShown, (rows + 1) / 2));
   rows -= alerts.size();
-  const std::string address = take(BlockLine(window).add_cell(page, kSgrDim).str());
+  const std::string address = take(BlockLine(window).add_cell(dashboard, kSgrDim).str());
   const auto machines = block_machines(status, window, std::min(kMaxMachines, rows));
   lines.insert(lines.end(), machines.begin(), machines.end());
   lines.insert(lines.end(), alerts.begin(), alerts.end());

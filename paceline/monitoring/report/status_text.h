@@ -28,8 +28,8 @@ struct Window {
   bool has_color = true;
 };
 // Returns the live block of a terminal. The lines are narrower than the window, and take at most
-// half of its rows. `page` is the address of the run's dashboard, or empty.
-std::vector<std::string> status_block(const Json& status, std::string_view page,
+// half of its rows. `dashboard` is the address of the run's dashboard, or empty.
+std::vector<std::string> status_block(const Json& status, std::string_view dashboard,
                                       const Window& window);
 
 // AlertFilter lets the user read each alert and its fix once. The roles report some troubles as

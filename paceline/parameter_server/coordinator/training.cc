@@ -202,7 +202,7 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
 }
 
 void Training::leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide) {
-  for (const PendingPush& push : quarantine_.screen(pushes)) {
+  for (const PendingPush& push : quarantine_.check(pushes)) {
     assignment_->give_back(push.trained);
     assignment_->give_back(push.failed);
     decide.drop.push_back(push.id);

@@ -216,7 +216,7 @@ void Rounds::check_norms(Round& round) {
     // norm as usual. Nor may it learn from a broadcast, whose change covers any number of steps.
     const bool is_refused = round.assign.limit > 0.0 && pushes.front().norm > *round.assign.limit;
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
-  } else if (const std::optional<WorkerId> outlier = run_.guard.screen(measure, pushes)) {
+  } else if (const std::optional<WorkerId> outlier = run_.guard.check(measure, pushes)) {
     quarantine_suspect(*outlier, round);
     if (traits_.has_unsent_steps) members_.worsen(*outlier, Health::Corrupt);
     open_.drop(*outlier, round.assign.round);

@@ -22,7 +22,7 @@ Quarantine::Quarantine(Parts parts, bool has_main_worker)
       has_main_worker_(has_main_worker),
       guard_(parts.out, parts.stats) {}
 
-std::vector<PendingPush> Quarantine::screen(std::vector<PendingPush>& pushes) {
+std::vector<PendingPush> Quarantine::check(std::vector<PendingPush>& pushes) {
   std::vector<PendingPush> left_out;
   const auto leave_out = [&](const auto& is_bad) {
     for (auto push = pushes.begin(); push != pushes.end();) {
@@ -62,7 +62,7 @@ std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pu
   const bool is_first =
       norms.size() == 1 && !guard_.has_history(kMeasure) && norms.front().norm < kSuspectNorm;
   const bool is_alone = roster_.ready_count() + roster_.awaited_count() < 2;
-  if (!is_first && !is_alone) return guard_.screen(kMeasure, norms);
+  if (!is_first && !is_alone) return guard_.check(kMeasure, norms);
   guard_.learn(kMeasure, norms);
   return std::nullopt;
 }

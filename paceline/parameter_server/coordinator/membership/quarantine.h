@@ -33,7 +33,7 @@ class Quarantine {
   Quarantine(Parts parts, bool has_main_worker);
 
   // Takes the pushes of one update. Moves those that must be left out to the result.
-  std::vector<PendingPush> screen(std::vector<PendingPush>& pushes);
+  std::vector<PendingPush> check(std::vector<PendingPush>& pushes);
   // A server has found corrupt values in a push of this worker. It gets a strike at once.
   void reject(WorkerId worker, const std::string& why);
   // The ledger has settled these pushes.

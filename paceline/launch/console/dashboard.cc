@@ -1,4 +1,4 @@
-#include "paceline/launch/console/page.h"
+#include "paceline/launch/console/dashboard.h"
 
 #include <cstdlib>
 #include <utility>
@@ -13,7 +13,7 @@ namespace {
 
 constexpr const char* kTokenVariable = "PACELINE_DASHBOARD_TOKEN";
 
-Status check_page_token(const std::string& token) {
+Status check_token(const std::string& token) {
   constexpr std::size_t kShortest = 16;
   constexpr const char* kLetters =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._~-";
@@ -31,15 +31,15 @@ Status check_page_token(const std::string& token) {
 
 }  // namespace
 
-Result<std::string> open_page(monitoring::Monitor& monitor,
-                              const std::optional<std::string>& page) {
+Result<std::string> open_dashboard(monitoring::Monitor& monitor,
+                                   const std::optional<std::string>& dashboard) {
   monitoring::DashboardOptions options{.token = std::string(trim(variable(kTokenVariable)))};
   unsetenv(kTokenVariable);  // A script, or its tracker, may log its environment.
-  if (page == "off") return "";
-  if (page) {
-    const auto address = net::parse_tcp_address(*page);
+  if (dashboard == "off") return "";
+  if (dashboard) {
+    const auto address = net::parse_tcp_address(*dashboard);
     if (!address) {
-      return invalid(cat("expected HOST:PORT, got '", *page, "'"),
+      return invalid(cat("expected HOST:PORT, got '", *dashboard, "'"),
                      "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off",
                      "--dashboard");
     }
@@ -47,12 +47,12 @@ Result<std::string> open_page(monitoring::Monitor& monitor,
   }
   const bool is_token_given = !options.token.empty();
   if (is_token_given) {
-    if (auto ok = check_page_token(options.token); !ok) return fail(ok.error());
+    if (auto ok = check_token(options.token); !ok) return fail(ok.error());
   }
   const std::string hosts = variable("PACELINE_DASHBOARD_HOSTS");
   for (const std::string_view host : split(hosts, ',')) options.hosts.emplace_back(trim(host));
   auto url = monitor.serve(std::move(options));
-  if (!url && page) return fail_at(url.error(), "--dashboard");
+  if (!url && dashboard) return fail_at(url.error(), "--dashboard");
   if (!url) {
     notify(url.error().what);
     return "";
@@ -65,10 +65,10 @@ Result<std::string> open_page(monitoring::Monitor& monitor,
   return is_token_given ? cat(start, "$", kTokenVariable) : *url;
 }
 
-void announce_page(const std::string& url) {
+void announce_dashboard(const std::string& url) {
   if (url.empty()) return;
   notify(cat("dashboard: ", url));
-  show_page(url);
+  show_dashboard(url);
 }
 
 }  // namespace paceline::launch
