@@ -342,6 +342,7 @@ bool Agent::Impl::plan() {
     const Time wake = std::exchange(turn_.wake, Time::max());
     ClusterMap next = shown_;
     planner.take_over(next, consensus_.silence(turn_.now, shown_.leader));
+    planner.expire_token(next);
     requests_.apply(next);
     retire_restarted_hosts(next, shown_.next_host, planner.reports(), options_);
     planner.plan(next);

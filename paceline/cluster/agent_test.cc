@@ -476,11 +476,15 @@ TEST(AgentTest, AFrozenLeaderLosesItsLeaseAndBlamesNobody) {
   for (const Host& host : rig.map(0).hosts) EXPECT_EQ(host.presence, Presence::Active);
 }
 
-TEST(AgentTest, ALossAfterAFreezeHasItsRealTime) {
-  Rig rig = training(3);
+TEST(AgentTest, AFreezeCountsForTheTokenAndForTheTimeOfALoss) {
+  Options options = kScript;
+  options.token_lifetime = 50s;
+  Rig rig = training(3, options);
   rig.now += 60s;
   for (const HostId id : {0U, 1U, 2U}) rig.give(id, Tick{});
+  EXPECT_FALSE(rig.ask(0, Admit{Rig::offer("late"), "token"}).map);
   rig.run(1s);
+  EXPECT_NE(rig.map(0).token, "token");
   const Time lost_at = rig.now;
   rig.end(0, kCoordinator, 0, kSigKill);
   rig.run(10s);

@@ -67,7 +67,6 @@ void Planner::plan(ClusterMap& map) {
   plan_stop(map);
   judge_hosts(map, reports_, parts_.options);
   finish_removals(map);
-  expire_token(map);
   if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
   if (map.engine == core::Engine::ParameterServer) plan_shards(map);
   if (map.engine == core::Engine::Lockstep) map.shards = place_aggregators(map);
@@ -150,8 +149,9 @@ void Planner::expire_token(ClusterMap& map) {
   constexpr std::size_t kKeptLetters = 8;
   const Duration lifetime = parts_.options.token_lifetime;
   if (lifetime == Duration{} || std::ranges::any_of(map.hosts, is_expelled)) return;
-  if (std::exchange(token_, map.token) != map.token) token_expires_at_ = parts_.turn.now + lifetime;
-  if (!parts_.turn.has_come(token_expires_at_)) return;
+  Turn& turn = parts_.turn;
+  if (std::exchange(token_, map.token) != map.token) token_expires_at_ = turn.real_time + lifetime;
+  if (!turn.has_come(turn.now + (token_expires_at_ - turn.real_time))) return;
   change_token(map, parts_.options);
   map.token.insert(0, token_, 0, kKeptLetters);
 }

@@ -37,6 +37,8 @@ class Planner {
   // The first call makes this host the map's leader. Call it before any other change of the map.
   // `former_silence` says how long ClusterMap::leader has been silent.
   void take_over(ClusterMap& map, Duration former_silence);
+  // Call it before the requests change the map, because some may have queued during a freeze.
+  void expire_token(ClusterMap& map);
   // `map` is a copy of the committed map, and the caller proposes it if it has changed.
   void plan(ClusterMap& map);
   // Supervises the coordinator. `is_current` says that no change of the map is under way.
@@ -47,7 +49,6 @@ class Planner {
   void learn(ClusterMap& map) const;
   void plan_stop(ClusterMap& map);
   void finish_removals(ClusterMap& map);
-  void expire_token(ClusterMap& map);
   void plan_shards(ClusterMap& map);
   void plan_move(ClusterMap& map);
   void follow_plan(ClusterMap& map, bool needs_generation);
@@ -72,7 +73,7 @@ class Planner {
   Time asks_to_move_{};              // Earliest time to ask the coordinator to move the shards.
   std::optional<Loss> lost_server_;  // A loss that the run cannot survive.
   std::string token_;                // The token that expires at `token_expires_at_`.
-  Time token_expires_at_{};
+  Time token_expires_at_{};          // In real time: a freeze must not extend the lifetime.
   std::optional<Termination> termination_;
 };
 

@@ -15,7 +15,7 @@ namespace paceline::cluster {
 // has_come() about its deadlines. So the agent wakes up exactly when an answer would change.
 struct Turn {
   Time now{};               // It leaves out the freezes of this process.
-  Time real_time{};         // For statistics.
+  Time real_time{};         // For statistics and the token's lifetime.
   Time wake = Time::max();  // The earliest deadline that has not come yet.
   Outputs outputs = {};
 
