@@ -436,7 +436,7 @@ int run_evaluator(
     parameter_server::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
                                            .process_id = draw_process_id(),
                                            .parameter_count = (*evaluation)->parameter_count()});
-    return process.end(process.run(evaluator));
+    return process.end(process.run_on_clock(evaluator));
   });
 }
 

@@ -76,6 +76,13 @@ TEST(Stalls, AFrozenWorkerCostsOnlyItsOwnWork) {
   EXPECT_EQ(outcome.shares[1], 8U);
 }
 
+TEST(Stalls, KeepTheirRealLengthIfTheCoordinatorFreezesToo) {
+  lockstep::Setup setup = frozen(equal(3), 1, seconds(18));
+  setup.cluster.faults.push_back(
+      {.kind = Fault::Kind::Pause, .node = kCoordinator, .at = seconds(8), .length = seconds(5)});
+  EXPECT_NEAR(to_seconds(run_exactly(setup).stats.workers[1].late.away), 18, 0.2);
+}
+
 TEST(Stalls, ALateMainWorkerStillMakesEveryStep) {
   for (const std::uint32_t workers : {2U, 3U}) {
     for (const int length : {3, 14}) {

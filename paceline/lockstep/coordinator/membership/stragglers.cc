@@ -186,7 +186,7 @@ void Stragglers::begin_stall(const Wait& wait) {
   for (const WorkerId worker : wait.awaited) {
     const std::uint64_t steps = run_.step_times.steps(worker);
     const bool is_repeated = records_.contains(worker) && records_[worker].steps == steps;
-    records_[worker] = {since, now - since, steps, is_repeated};
+    records_[worker] = {since, real_since, now - since, steps, is_repeated};
     stall.worker = worker;
     run_.metrics.begin_stall(stall);
   }
@@ -201,7 +201,7 @@ void Stragglers::reported(WorkerId worker) {
   if (found == records_.end() || !found->second.away_since) return;
   Record& record = found->second;
   record.away = run_.out.now() - *std::exchange(record.away_since, std::nullopt);
-  run_.metrics.end_stall(worker, record.away);
+  run_.metrics.end_stall(worker, run_.out.real_time() - record.real_since);
   // Adapt the timeout. If the worker was back before twice the wait had passed, the run gave up too
   // early, so the jitter grows by the missing time. After a long stall the wait was wasted, so the
   // caution halves.

@@ -72,6 +72,7 @@ class Stragglers {
   };
   struct Record {
     std::optional<Time> away_since;
+    Time real_since{};         // For the statistics.
     Duration waited{};         // The others' wait before its last stall.
     std::uint64_t steps = 0;   // Its steps before that stall.
     bool is_repeated = false;  // It had made no step since the stall before.
