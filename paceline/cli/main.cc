@@ -333,7 +333,7 @@ int start_simulator(char** argv) {
   os::replace_process(std::move(words));
   return launch::report_error({.code = Code::Refused,
                                .what = cat(program, " cannot be started: ", std::strerror(errno)),
-                               .fix = "build it: make build",
+                               .fix = "build it: make install",
                                .where = argv[1]},
                               json);
 }

@@ -100,7 +100,7 @@ __all__ = [
 if environment.settings:
     if not importlib.util.find_spec("paceline._worker"):
         raise NotFound(
-            "this build cannot train scripts", "type `make build`, or configure CMake with -DPACELINE_PYTHON=ON"
+            "this build cannot train scripts", "type `make install`, or configure CMake with -DPACELINE_PYTHON=ON"
         )
     importlib.import_module("paceline._base.refusals").install(environment.settings)
     importlib.import_module("paceline._base.device_errors").install(environment.settings)

@@ -97,7 +97,7 @@ def test_a_command_whose_program_is_not_built_says_so(tmp_path):
     alone = shutil.copy(PACELINE, tmp_path)
     done = subprocess.run([alone, "sim", "--json"], capture_output=True, text=True)
     assert done.returncode == 5
-    assert json.loads(done.stdout)["error"]["fix"] == "build it: make build"
+    assert json.loads(done.stdout)["error"]["fix"] == "build it: make install"
 
 
 def test_policies(paceline):
