@@ -85,9 +85,13 @@ def _check_sharing(shared):
 
 
 def _check_resume(shared):
-    """The main script's state only grows. Its step may go back, if a stop has dropped the batch of a slower worker."""
+    """The main script's state only grows. Its step may go back, if a stop has dropped the batch of a slower worker.
+
+    The last batch before the stop does not count. The script may begin it after it has given its state, and its
+    average then catches up with steps that the stop drops.
+    """
     own = _batches_of(shared, 0)
-    first = [batch for batch in own if batch["command"] == 0]
+    first = [batch for batch in own if batch["command"] == 0][:-1]
     second = [batch for batch in own if batch["command"] == 1]
     for name in ("scale", "averaged") if first and second else ():
         if second[0].get(name, 0) < first[-1].get(name, 0):
