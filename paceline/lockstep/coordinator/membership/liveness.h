@@ -4,6 +4,9 @@
 #include <optional>
 #include <vector>
 
+#include "paceline/base/time.h"
+#include "paceline/core/io.h"
+#include "paceline/core/run_stats.h"
 #include "paceline/lockstep/coordinator/membership/roster.h"
 
 namespace paceline::lockstep {

@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/base/time.h"
 #include "paceline/core/machines.h"
 #include "paceline/protocol/lockstep_messages.h"
 
