@@ -87,15 +87,15 @@ def _check_sharing(shared):
 def _check_resume(shared):
     """The main script's state only grows. Its step may go back, if a stop has dropped the batch of a slower worker.
 
-    The last batch before the stop does not count. The script may begin it after it has given its state, and its
-    average then catches up with steps that the stop drops.
+    The script may give its state before its last batch begins. In that batch, its average catches up with steps that
+    the stop drops. So the average is compared with the batch before.
     """
     own = _batches_of(shared, 0)
-    first = [batch for batch in own if batch["command"] == 0][:-1]
+    first = [batch for batch in own if batch["command"] == 0]
     second = [batch for batch in own if batch["command"] == 1]
-    for name in ("scale", "averaged") if first and second else ():
-        if second[0].get(name, 0) < first[-1].get(name, 0):
-            yield f"the resume has set `{name}` back from {first[-1][name]} to {second[0][name]}"
+    for name, earlier in (("scale", first), ("averaged", first[:-1])):
+        if earlier and second and second[0].get(name, 0) < earlier[-1].get(name, 0):
+            yield f"the resume has set `{name}` back from {earlier[-1][name]} to {second[0][name]}"
 
 
 def _check_rates(alone, shared):
