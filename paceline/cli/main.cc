@@ -13,7 +13,6 @@
 #include "paceline/cli/app.h"
 #include "paceline/cli/commands.h"
 #include "paceline/cli/completion.h"
-#include "paceline/core/agreement.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
@@ -22,6 +21,7 @@
 #include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
 #include "paceline/runtime/role_process.h"
+#include "paceline/store/accepted_differences.h"
 
 namespace paceline::cli {
 namespace {
@@ -142,7 +142,7 @@ struct ScriptOptions {
 };
 
 ScriptOptions script_options(launch::ScriptArgs& args) {
-  const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
+  const std::vector<std::string> topics = store::acceptable_differences();
   return {
       .script = {.name = "SCRIPT",
                  .doc = "The script or a command in PATH, followed by its arguments",
@@ -158,7 +158,7 @@ ScriptOptions script_options(launch::ScriptArgs& args) {
                     "Does not hook into Trainer, Accelerate or Lightning automatically",
                     &args.no_attach},
       .accept_difference = {.name = "--accept-difference NAME,...",
-                            .doc = cat("Lets a machine or a resume differ in ", join(topics)),
+                            .doc = cat("Allows ", join(topics), " to differ"),
                             .target = &args.accept_difference,
                             .choices = topics},
       .step_floor = {"--step-floor-ms T,...",

@@ -273,7 +273,9 @@ void each_key(C& config, const Visit& visit) {
         cluster.join_timeout);
   visit(Key{"cluster.accept_difference",
             "What a machine's or a resumed script may differ in: "
-            "`data,model,optimizer,schedule,versions,code`."},
+            "`data,model,optimizer,schedule,versions,code`. `counter` lets a loop's own variables "
+            "be wrong after a resume, or under a policy with whole batches. `batch_norm` lets "
+            "batch norm train on partitioned data."},
         cluster.accept_difference);
   visit(Key{"cluster.main_first",
             "A script's other workers start only when the main worker has reached its loop."},

@@ -36,9 +36,9 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/agent.h"
 #include "paceline/compression/compressor.h"
-#include "paceline/core/agreement.h"
 #include "paceline/os/untrusted_path.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
+#include "paceline/store/accepted_differences.h"
 #include "paceline/store/key_table.h"
 #include "paceline/sync/registry.h"
 
@@ -501,11 +501,11 @@ Status check_cluster(const RunSpec& config) {
         cat("cluster.step_floor_ms has ", size, " numbers for ", cluster.workers, " workers"),
         "give one per worker, or none", "cluster.step_floor_ms");
   }
-  for (const std::string_view topic : split(cluster.accept_difference, ',')) {
-    if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
-    return invalid(cat("the run compares nothing that is called '", topic, "'"),
-                   cat("use some of these: ", join_each(core::kTopics, ",")),
-                   "cluster.accept_difference");
+  const std::vector<std::string> known = acceptable_differences();
+  for (const std::string_view name : split(cluster.accept_difference, ',')) {
+    if (name.empty() || std::ranges::count(known, name) > 0) continue;
+    return invalid(cat("the run knows no difference that is called '", name, "'"),
+                   cat("use some of these: ", join_each(known, ",")), "cluster.accept_difference");
   }
   return {};
 }

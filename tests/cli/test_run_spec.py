@@ -22,7 +22,7 @@ SETTINGS = {
     "cluster.servers": 3, "cluster.server_hosts": 2, "cluster.attach_timeout": 32,
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
-    "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",
+    "cluster.join_timeout": 32, "cluster.accept_difference": "data,counter,batch_norm", "run.id": "mine",
     "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first",
     "cluster.token_lifetime": 3600, "cluster.data_machines": 2,
     "cluster.rejoin_timeout": 26, "cluster.main_first": True, "cluster.torchrun_env": True,
