@@ -11,7 +11,7 @@
 
 The hosts are network namespaces, so this needs root. It also needs two idle cores.
 Each run updates bench/fleet/results.json, and its logs stay in build/fleet. At the end, or after Ctrl+C, the script
-writes the README's chart, and the tables of the benchmark's page and of the guide to the policies.
+writes the README's chart, and the tables of the benchmark's page.
 To continue after an interruption, repeat the command with --resume.
 """
 

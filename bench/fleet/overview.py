@@ -1,7 +1,5 @@
-"""Writes the results into the README, the benchmark's page and the guide to the policies."""
+"""Writes the results into the README and the benchmark's page."""
 
-import json
-import pathlib
 import shlex
 from statistics import mean, median
 
@@ -12,7 +10,6 @@ from results import Results
 from rows import CHART_CELLS, LOCKSTEP, ROWS, Cell, Row
 
 PAGE = "docs/explanation/speedup.md"
-GUIDE = "docs/how-to/choose-a-policy.md"
 NO_RESULTS = "The benchmark has not run yet."
 PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
@@ -45,8 +42,6 @@ def sections(results: Results) -> list[tuple[str, str, str]]:
         (PAGE, "fleet summary", summary(results) if results.runs else NO_RESULTS),
         (PAGE, "fleet table", tables(results) if results.runs else NO_RESULTS),
         (PAGE, "tuning table", tuning_table()),
-        (PAGE, "throttled table", throttled_table()),
-        (GUIDE, "barriers", barriers(results)),
     ]
 
 
@@ -153,39 +148,7 @@ def with_range(measured: list[float], digits: int) -> str:
     return middle if low == high else f"{middle} ({low} to {high})"
 
 
-def barriers(results: Results) -> str:
-    """Compares ElasticBSP with ASP on the long job."""
-    row = ROWS["long"]
-    policies = {name: row.methods[name] for name in ("ASP", "DynamicSSP", "ElasticBSP")}
-    if any(map(results.missing_for, policies.values())):
-        return NO_RESULTS
-    asp, elastic = policies["ASP"], policies["ElasticBSP"]
-    wins = sum(ours < theirs for ours, theirs in zip(results.loss_by_seed(elastic), results.loss_by_seed(asp)))
-    loss = difference(results.loss(elastic), results.loss(asp), "lower", "higher")
-    seconds = difference(results.seconds(elastic), results.seconds(asp), "shorter", "longer")
-    return (
-        f"{table(row._replace(methods=policies), results)}\n\n"
-        f"ElasticBSP ends at a lower loss than ASP on {wins} of {len(elastic.seeds)} seeds. "
-        f"Its mean loss is {loss} than ASP's, and its time is {seconds}.\n"
-        f"At equal loss, ElasticBSP's speed-up is {results.speedup_text(elastic)}, "
-        f"and ASP's is {results.speedup_text(asp)}."
-    )
-
-
-def difference(value: float, baseline: float, below: str, above: str) -> str:
-    return f"{abs(value / baseline - 1):.1%} {below if value < baseline else above}"
-
-
 def tuning_table() -> str:
     best = tune.best_learning_rate()
     lines = [[f"**{lr}**" if lr == best else str(lr), with_seeds(runs)] for lr, runs in tune.saved_losses().items()]
     return live.table(["peak learning rate", "final loss of one machine"], lines) + "\n"
-
-
-def throttled_table() -> str:
-    """throttled.json has the seconds of each run on the benchmark's earlier hosts."""
-    lines = []
-    for title, seconds in json.loads(pathlib.Path(__file__).with_name("throttled.json").read_text()).items():
-        alone = median(seconds.pop("one machine"))
-        lines.append([title, "; ".join(f"{name}: {alone / median(runs):.2f}x" for name, runs in seconds.items())])
-    return live.table(["cluster", "speed-ups on the throttled hosts"], lines) + "\n"

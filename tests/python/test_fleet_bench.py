@@ -44,7 +44,7 @@ def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
     assert overview.summary_line(row, results)[1:] == [f"`{elastic.command}`", "1.50x, **slower than DDP**", "1.75x"]
 
 
-def test_several_seeds_are_credited_by_their_mean_loss_and_the_guide_shows_a_defeat(load):
+def test_several_seeds_are_credited_by_their_mean_loss(load):
     row = load("rows").ROWS["long"]
     asp, dssp, elastic = (row.methods[name] for name in ("ASP", "DynamicSSP", "ElasticBSP"))
     results = load("results").Results(
@@ -57,10 +57,9 @@ def test_several_seeds_are_credited_by_their_mean_loss_and_the_guide_shows_a_def
             elastic.key: runs_of(22.5, 1.9, 2.1, 2.6),
         }
     )
-    lines = load("overview").barriers(results).splitlines()
+    lines = load("overview").table(row, results).splitlines()
     assert "| one machine | 60.0 | 2.000 (1.900, 1.900, 2.200) | 100% | 1.00x | 1 |" in lines
     assert "| ElasticBSP | 22.5 | 2.200 (1.900, 2.100, 2.600) | 75% | 2.00x | 3 |" in lines
-    assert "on 1 of 3 seeds. Its mean loss is 10.0% higher than ASP's, and its time is 12.5% longer." in lines[-2]
 
 
 def test_a_resume_repeats_only_the_seed_that_failed(load, monkeypatch, tmp_path):
