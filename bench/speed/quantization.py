@@ -1,4 +1,4 @@
-"""Does quantization cost learning? This writes the table of docs/explanation/quantization.md.
+"""Does quantization cost learning?
 
 Two workers train whole batches under ElasticBSP. The main script always pulls exact weights, so a step floor makes it
 the slower worker.
@@ -69,11 +69,7 @@ def main() -> None:
             [title, *(", ".join(f"{loss:.4f}" for loss in losses) for losses in (plain, quantized)), f"{change:+.2%}"]
         )
         print(*rows[-1], sep=" | ", flush=True)
-    live.publish(
-        "docs/explanation/quantization.md",
-        "losses",
-        live.table(["task", "`float32`", "`int4`", "change of the mean"], rows),
-    )
+    print(live.table(["task", "`float32`", "`int4`", "change of the mean"], rows))
 
 
 if __name__ == "__main__":

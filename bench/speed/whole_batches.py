@@ -3,7 +3,7 @@
 This writes the table of docs/explanation/learning.md.
 
 A small network learns to remove noise from images. Step floors emulate the workers' speeds: every second worker is
-half as fast. If a row diverges, the script quotes the run, and repeats the row with the setting that the run advises.
+half as fast. If a row diverges, the script repeats it with the setting that the run advises.
 The script fails if a diverging run gives no advice, or if the advice does not help.
 """
 
@@ -120,7 +120,7 @@ def loss_alone(name: str, rate: float, steps: int) -> str:
 
 
 def main() -> None:
-    rows, quotes, problems = [], [], []
+    rows, problems = [], []
     for name, rate in SETTINGS:
         alone = loss_alone(name, rate, STEPS)
         for floors in FLOORS_MS:
@@ -132,8 +132,6 @@ def main() -> None:
             if diverged := [outcome for outcome in outcomes if outcome.has_diverged]:
                 with_advice, found = follow_advice(name, rate, floors, diverged)
                 problems += [f"{label}: {problem}." for problem in found]
-                said = "\n".join(diverged[0].messages) or "(nothing about divergence)"
-                quotes.append(f"\nThe first diverging run with {label} said:\n\n```text\n{said}\n```")
             meanwhile = loss_alone(name, rate, round(STEPS / sum(floors[0] / floor for floor in floors)))
             rows.append([f"{name}, {rate}", len(floors), alone, meanwhile, loss_text(outcomes), with_advice])
             print(*rows[-1], sep=" | ", flush=True)
@@ -145,7 +143,7 @@ def main() -> None:
         "`elastic_bsp`",
         f"again with the advised `{KEY}`",
     ]
-    live.publish("docs/explanation/learning.md", "whole batches", "\n".join([live.table(head, rows), *quotes]))
+    live.publish("docs/explanation/learning.md", "whole batches", live.table(head, rows))
     if problems:
         sys.exit("\n".join(problems))
 
