@@ -62,7 +62,7 @@ def draw(trials: Trials, file: Path) -> None:
 
 def sections(trials: Trials) -> dict[str, list[Block]]:
     """Returns the report by heading. The documentation has a marker with each heading."""
-    fashion = next(iter(trials.values()))
+    task, fashion = next(iter(trials.items()))
     return {
         "Verdicts": [CURVES, tables.verdicts(trials)],
         "DynamicSSP and ElasticBSP": [
@@ -72,7 +72,7 @@ def sections(trials: Trials) -> dict[str, list[Block]]:
         ],
         "Accuracy at equal time": [tables.equal_time(trials)],
         "ElasticBSP with less time": [tables.less_time(trials)],
-        "Rivals": [*tables.rankings(trials)],
+        "Rivals": [*tables.rivals(task, fashion)],
         "Low rank": [tables.code_cases(), CODES, Table(code_claims.SETTING, *code_claims.table())],
     }
 
@@ -105,6 +105,7 @@ def write(trials: Trials, folder: Path) -> None:
 <h1>The claims of the two theses</h1>
 """
     content = sections(trials)
+    content["Rivals"] = [*tables.rankings(trials)]
     content[thresholds.HEADING] = [*thresholds.section(next(iter(trials)), folder)]
     content["Learning rates"] = [tables.grids(task, results) for task, results in trials.items()]
     for heading, blocks in content.items():

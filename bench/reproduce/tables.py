@@ -94,14 +94,14 @@ ElasticBSP as published converges {SPEED.mean(results, plan.UNTUNED)} as fast on
 
 
 def same_count(results: Results) -> Table:
-    rows = []
-    for original, fixed in zip(plan.DYNAMIC_DEFAULT, plan.SAME_COUNT, strict=True):
-        cells = [f"{SPEED.mean(results, contest)}, {ACCURACY.mean(results, contest)}" for contest in (original, fixed)]
-        rows.append([original.name, *cells])
+    rows = [
+        [contest.name, f"{SPEED.mean(results, contest)}, {ACCURACY.mean(results, contest)}"]
+        for contest in plan.SAME_COUNT
+    ]
     caption = f"""How much of DynamicSSP's gain comes from its dynamic threshold?
 {plan.FIXED_LEAD} has a fixed threshold, and counts the lead in the same way.
 The cells show the speed and the final accuracy of {plan.DYNAMIC} on Fashion-MNIST."""
-    return Table(caption, ["cluster", "against ssp:15", f"against {plan.FIXED_LEAD}"], rows)
+    return Table(caption, ["cluster", f"against {plan.FIXED_LEAD}"], rows)
 
 
 def outcome(series: Series) -> list[str]:
@@ -182,6 +182,11 @@ def rankings(trials: Trials) -> list[Table]:
         for cluster in dict.fromkeys(setup.cluster for setup in results):
             found.append(ranking(task, results, cluster))
     return found
+
+
+def rivals(task: Task, results: Results) -> list[Table]:
+    """Returns the rankings of the clusters with rivals. The others show only the trainings behind the claims."""
+    return [ranking(task, results, cluster) for cluster in dict.fromkeys(setup.cluster for setup in plan.RIVALS)]
 
 
 def grids(task: Task, results: Results) -> Table:
