@@ -72,7 +72,7 @@ def sections(trials: Trials) -> dict[str, list[Block]]:
         ],
         "Accuracy at equal time": [tables.equal_time(trials)],
         "ElasticBSP with less time": [tables.less_time(trials)],
-        "Rivals": [*tables.rivals(task, fashion)],
+        "Rivals": [tables.rivals(task, fashion)],
         "Low rank": [tables.code_cases(), CODES, Table(code_claims.SETTING, *code_claims.table())],
     }
 

@@ -92,3 +92,17 @@ def test_fixed_thresholds_mix_for_the_mean_staleness_but_not_for_the_maximum(loa
     fixed = [thresholds.Outcome(wait, 1, {"mean": age, "max": age}) for age, wait in waiting_by_staleness.items()]
     assert thresholds.least_waiting(fixed, "mean", 3) == 20
     assert thresholds.least_waiting(fixed, "max", 3) == 35
+
+
+def test_the_rivals_are_compared_when_the_fastest_training_ends(load):
+    plan, trainings = load("plan"), load("trainings")
+
+    def series(seconds):
+        return trainings.Series({}, 0.1, [trainings.Curve([0, seconds], [20, 80], 80)])
+
+    results = {setup: series(100 if setup.policy == "asp" else 200) for setup in plan.RIVALS}
+    table = load("tables").rivals(plan.FASHION, results)
+    rows = {policy: cells for policy, *cells in table.rows}
+    assert table.head[1] == "one slow worker, % after 100 s"
+    assert rows["asp"] == ["80.0 (80.0 to 80.0)"] * 3 + [""]
+    assert rows[plan.RINGMASTER] == ["50.0 (50.0 to 50.0)"] * 3 + ["80.0 (80.0 to 80.0)"]
