@@ -18,6 +18,12 @@ repos:
         language: system
         files: ^python/.*\.pyi?$
         pass_filenames: false
+      - id: new-python
+        name: ruff and mypy on new Python files
+        entry: python3 tools/check_new_python.py
+        language: system
+        types: [python]
+        pass_filenames: false
       - id: layers
         name: layers
         entry: python3 tools/check_layers.py

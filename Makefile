@@ -29,7 +29,7 @@ help:
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
 	@echo "make lint       check formatting, types and module dependencies"
 	@echo "make format     format the C++ sources"
-	@echo "make tidy       run clang-tidy on the files that differ from origin/main"
+	@echo "make tidy       run clang-tidy on the C++ files that came after the first release"
 	@echo "make fuzz       fuzz each decoder for a minute (SECONDS=600 for ten)"
 	@echo "Each target first installs its missing dependencies, with sudo apt-get and pip. See docs/how-to/build.md."
 
@@ -118,7 +118,7 @@ format:
 	@tools/format
 
 tidy:
-	@tools/setup clang
+	@tools/setup build clang
 	@tools/tidy
 
 SECONDS ?= 60

@@ -34,8 +34,21 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v4
-        with: {persist-credentials: false}
+        with: {persist-credentials: false, fetch-depth: 0}  # The history says which files are new.
       - run: make lint
+
+  tidy:
+    runs-on: ubuntu-24.04
+    container:
+      image: debian:12  # The presets use its Clang 15 and its C++ library.
+      options: --init
+    timeout-minutes: 45
+    steps:
+      - name: Install Git, without which the checkout has no history
+        run: apt-get update && apt-get install -y git && git config --system safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false, fetch-depth: 0}
+      - run: .ci/run tidy
 
   sanitizers:
     strategy:
