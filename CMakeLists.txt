@@ -1,5 +1,17 @@
 cmake_minimum_required(VERSION 3.25)
-project(Paceline VERSION 0.1.0 LANGUAGES CXX)
+project(Paceline VERSION 0.1.0 LANGUAGES NONE)
+
+# A missing compiler is no error yet, because paceline_dependencies.cmake reports it with the missing libraries.
+if(NOT DEFINED CMAKE_CXX_COMPILER)
+  include(CheckLanguage)
+  check_language(CXX)
+  set(found_compiler ${CMAKE_CXX_COMPILER})
+  unset(CMAKE_CXX_COMPILER)  # The check drops the arguments of a value such as CXX="ccache g++".
+  unset(CMAKE_CXX_COMPILER CACHE)
+endif()
+if(CMAKE_CXX_COMPILER OR found_compiler)
+  enable_language(CXX)
+endif()
 
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/bin)
 
@@ -27,6 +39,7 @@ if(PROJECT_IS_TOP_LEVEL AND PACELINE_RUNTIME)
 else()
   set(BUILD_TESTING OFF)  # This does not reach a parent project.
 endif()
+include(paceline_dependencies)
 include(GNUInstallDirs)
 include(paceline_build)
 

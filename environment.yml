@@ -16,11 +16,12 @@ dependencies:
   - pytorch>=2.4
   - numpy
 
-  - cxx-compiler
-  - gxx=14
   - cmake>=3.25
   - ninja
 
+  # These are the packages of cmake/dependencies.txt.
+  - cxx-compiler
+  - gxx=14
   - cli11
   - cpp-expected
   - eigen=3.4

@@ -15,11 +15,7 @@ if(NOT PACELINE_PYTHON)
   return()
 endif()
 
-# Python is .venv's (or the one Python_EXECUTABLE names); nanobind is taken from its packages.
-if(NOT Python_EXECUTABLE AND EXISTS ${PROJECT_SOURCE_DIR}/.venv/bin/python)
-  set(Python_EXECUTABLE ${PROJECT_SOURCE_DIR}/.venv/bin/python)
-endif()
-find_package(Python 3.10 REQUIRED COMPONENTS Interpreter Development.Module)
+# nanobind comes from the packages of the Python that paceline_dependencies.cmake has found.
 execute_process(COMMAND ${Python_EXECUTABLE} -m nanobind --cmake_dir OUTPUT_STRIP_TRAILING_WHITESPACE
                 OUTPUT_VARIABLE nanobind_ROOT ERROR_QUIET)
 find_package(nanobind CONFIG)

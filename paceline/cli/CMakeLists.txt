@@ -1,6 +1,5 @@
 # The library has what `paceline` shares with paceline-experiments. All other files belong to the program.
 set(shared app.* completion.*)
-find_package(CLI11 REQUIRED)
 paceline_module(cli DEPS launch ONLY ${shared} *.h EXCEPT builtin_worker.h LINK $<BUILD_INTERFACE:CLI11::CLI11>)
 target_compile_definitions(paceline_cli PRIVATE PACELINE_VERSION="${PROJECT_VERSION}")
 

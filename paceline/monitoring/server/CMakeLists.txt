@@ -1,5 +1,4 @@
 # Only the program `paceline` links this module. Beast consists of headers, and takes long to compile.
 # Its one file is a unit of its own, because it has these options.
-find_path(BEAST_INCLUDE_DIR boost/beast/http.hpp REQUIRED)
 set_source_files_properties(http.cc PROPERTIES COMPILE_OPTIONS "-idirafter${BEAST_INCLUDE_DIR}")
 paceline_module(monitor DEPS runtime dashboard LINK Threads::Threads OpenSSL::Crypto)
