@@ -105,7 +105,7 @@ test-cpp:
 MARKERS = full
 test-full: PRESET = release
 test-full: test
-	@tools/setup full
+	@tools/setup full lint clang
 	@$(PYTEST) -m "$(MARKERS)" --ignore tests/differential
 	@.venv/bin/python -m pytest -q tests/differential
 
