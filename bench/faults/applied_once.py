@@ -38,7 +38,7 @@ def count(samples):
     model = torch.nn.Embedding(samples, 1, _weight=torch.zeros(samples, 1))
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     loader = torch.utils.data.DataLoader(range(samples), shuffle=True)
-    model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+    model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
     for rows in loader:
         optimizer.zero_grad()
         model(rows).sum().backward()

@@ -34,7 +34,8 @@ FAILOVER_SCRIPT = """
 import os, time, torch, paceline
 model = torch.nn.Linear(500, 500)
 loader = torch.utils.data.DataLoader(torch.randn(48_000, 500), batch_size=24)
-model, optimizer, loader = paceline.prepare(model, torch.optim.AdamW(model.parameters()), loader)
+optimizer = torch.optim.AdamW(model.parameters())
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 with open("steps", "a", buffering=1) as steps:
     for inputs in loader:
         optimizer.zero_grad()

@@ -151,7 +151,7 @@ def main() -> None:
     if uses_ddp:
         model = with_ddp(model, args.power_sgd_rank, args.fp16)
     elif cell.tool == "paceline run":
-        model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+        model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
     for (text,) in loader:
         optimizer.zero_grad()
         (loss_of(model, text) * weight).backward()

@@ -74,7 +74,7 @@ def main() -> None:
     if cell.tool == "ddp":
         model = with_ddp(model, args.power_sgd_rank, args.fp16)
     else:
-        model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+        model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
     first_step = None
     for inputs, targets in loader:
         if first_step is None:

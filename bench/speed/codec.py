@@ -109,7 +109,7 @@ def work(name: str, seed: int) -> None:
     optimizer = task.optimizer(model)
     scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: tasks.schedule(step, task.steps))
     loader = DataLoader(Subset(task.train, task.order(seed, task.steps)), task.batch)
-    paceline.prepare(model, optimizer, loader, scheduler)
+    paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
     live.wait_for_all()
     for inputs, targets in loader:
         optimizer.zero_grad()

@@ -29,7 +29,7 @@ def work(name: str, seed: int) -> None:
     optimizer = task.optimizer(model)
     scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: tasks.schedule(step, STEPS))
     loader = torch.utils.data.DataLoader(torch.utils.data.Subset(task.train, task.order(seed, STEPS)), task.batch)
-    paceline.prepare(model, optimizer, loader, scheduler)
+    paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
     live.wait_for_all()
     for inputs, targets in loader:
         optimizer.zero_grad()

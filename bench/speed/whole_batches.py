@@ -37,7 +37,7 @@ def load_images(count: int) -> torch.Tensor:
     return pixels.view(count, 1, 28, 28) / 128 - 1
 
 
-def train(name: str, rate: float, seed: int, steps: int = STEPS, prepare=lambda *_: None) -> float:
+def train(name: str, rate: float, seed: int, steps: int = STEPS, prepare=lambda *_, **__: None) -> float:
     """Returns the held-out loss."""
     torch.manual_seed(seed)
     images = nn.functional.avg_pool2d(load_images(HELD_OUT + steps), 2)
@@ -56,7 +56,7 @@ def train(name: str, rate: float, seed: int, steps: int = STEPS, prepare=lambda 
         noise = torch.randn_like(clean)
         return nn.functional.mse_loss(model(0.8 * clean + 0.6 * noise), noise)
 
-    prepare(model, optimizer, loader, scheduler)
+    prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
     live.wait_for_all()
     for image in loader:
         optimizer.zero_grad()

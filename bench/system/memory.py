@@ -52,7 +52,7 @@ torch.manual_seed(0)
 model = torch.nn.Sequential(*(torch.nn.Linear({_WIDTH}, {_WIDTH}, bias=False) for _ in range(layers)))
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
 loader = torch.utils.data.DataLoader(torch.randn(8 * steps, {_WIDTH}), batch_size=8)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for inputs in loader:
     optimizer.zero_grad()
     outputs = inputs
