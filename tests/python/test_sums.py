@@ -94,6 +94,14 @@ def test_cut_batches_give_the_same_loss(monkeypatch):
     assert run.train(lambda session: script(session, is_weighted=True), 2)[0] == alone
 
 
+@pytest.mark.parametrize("shares, named", [([2, 6], ["25%"]), ([8, 0], [])])
+def test_the_main_worker_names_its_share_once_if_its_sums_lack_samples(caplog, shares, named):
+    FakeRun(lambda _: shares).train(lambda session: script(session, samples=48), 2)
+    assert list(printed(caplog)) == [0, 1, 2]
+    assert re.findall(r"loss of epoch 0: .* own sums cover .*: (\d+%)", caplog.text) == named
+    assert caplog.text.count("own sums") == len(named)
+
+
 def test_the_loss_of_an_interrupted_epoch_names_its_steps(caplog):
     def interrupted(session):
         model, loader = torch.nn.Linear(3, 1), DataLoader(torch.ones(40, 3), 8)

@@ -7,6 +7,7 @@ Their values are sent with the gradients and the replica, so no worker waits for
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import math
 import threading
@@ -51,6 +52,15 @@ class _Session(telemetry.SessionState, Protocol):
     def gradients(self) -> GradientAverager: ...
 
 
+@dataclasses.dataclass
+class _Share:
+    """This worker's samples in one epoch."""
+
+    position: tuple[int, int] | None = None  # The training and the epoch.
+    first_index: int = 0  # Its first step there. A resumed script begins inside an epoch.
+    batches: float = 0.0  # Its samples, in batches of the script.
+
+
 class LossReport(Watcher):
     """Adds each step's loss to the replica's `EpochLoss`, and records it for the dashboard.
 
@@ -65,6 +75,8 @@ class LossReport(Watcher):
         self._pending_line = ""  # The newest line, if it has come too soon after the one before.
         self._lines = 0
         self._printed_at = 0.0
+        self._share = _Share()
+        self._has_named_share = False
 
     def mean(self) -> float | None:
         """Returns the mean loss of the script's epoch so far.
@@ -98,6 +110,7 @@ class LossReport(Watcher):
         window, setup, replica = step.window, self._session.setup, self._session.replica
         if not (setup.order and window.assignment and step.counts) or step.is_failed:
             return
+        self._count_own_samples(window)
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
         epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "synchronous")
@@ -131,6 +144,7 @@ class LossReport(Watcher):
         part = f"steps 1 to {loss.steps} of " if is_early and loss.steps < session.setup.epoch_steps else ""
         self._ended, self._pending_line = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
+            self._pending_line += self._name_share_once(position, loss.steps)
             self._print()
 
     def leave_loop(self) -> None:
@@ -146,6 +160,26 @@ class LossReport(Watcher):
 
     def close(self) -> None:
         _thread.gradients = None
+
+    def _count_own_samples(self, window: Window) -> None:
+        position = self._session.setup.phase.training, window.epoch
+        if position != self._share.position:
+            self._share = _Share(position, window.index)
+        if window.trains:
+            self._share.batches += window.weight
+
+    def _name_share_once(self, position: tuple[int, int], steps: int) -> str:
+        """Returns a sentence for the first epoch in which the script's own loop has got only a part of each step."""
+        setup, own = self._session.setup, self._share
+        if self._has_named_share or not setup.has_own_loop or position != own.position:
+            return ""
+        accumulation = setup.division.accumulation
+        batches = min(steps * accumulation, setup.epoch_batches) - own.first_index * accumulation
+        share = own.batches / max(1, batches)
+        if round(share, 2) >= 1:
+            return ""
+        self._has_named_share = True
+        return f". The loop's own sums cover only this worker's share, as under DDP: {share:.0%} of the samples"
 
     def _has_other_workers(self, window: Window) -> bool:
         session = self._session
