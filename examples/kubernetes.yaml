@@ -11,6 +11,9 @@
 # The pods find each other through the volume, and the model is saved there, in runs/latest. The volume must preserve
 # file ownership. If it squashes root, set runAsUser. The log of the pod that starts a run shows the join token.
 #
+# A loop of your own needs depends_on_iteration_count=False, or `--accept-difference, counter` in the command.
+# Otherwise a restarted Job refuses to resume it.
+#
 # The image must contain Python, PyTorch, Paceline's wheel, your script and its data. The volume is the working
 # directory, so the script's output files outlast the pods. Name the files of the image by absolute paths.
 apiVersion: v1

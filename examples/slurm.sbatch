@@ -3,6 +3,9 @@
 #
 #   sbatch --gpus-per-node=4 examples/slurm.sbatch train.py --epochs 10
 #
+# A loop of your own needs depends_on_iteration_count=False, or --accept-difference counter before train.py.
+# Otherwise the requeued job refuses to resume it.
+#
 # Each node runs one task, with one worker per GPU.
 # Request about four CPUs per GPU, because Slurm's default is one per task.
 # With a range of nodes, a requeued job need not wait for the replacement of a lost node.

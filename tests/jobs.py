@@ -32,7 +32,7 @@ for epoch in range(int(sys.argv[1])) if is_alone else paceline.epochs(100_000):
 if is_alone:
     torch.save(model.state_dict(), folder / "alone.pt")
 """
-OPTIONS = ["--exact", "--step-floor-ms", "100"]
+OPTIONS = ["--exact", "--accept-difference=counter", "--step-floor-ms", "100"]
 PATH = f"{BUILD}/python:{ROOT}/tests/e2e/quick_start"
 
 

@@ -247,6 +247,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .run = hosting.run,
        .admission = std::move(hosting.admission),
        .is_scheduled = hosting.is_scheduled,
+       .resumes_on_restart = hosting.job != nullptr,
        .supervisor = session.supervisor,
        .began = session.began,
        .on_notice = notify_about,
@@ -325,9 +326,15 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   const monitoring::Json start = parse_json_or_null(result.stats.start, kLocalJson);
   if (monitoring::whole_number(monitoring::field(start, "phase"), "training") > 0)
     return "; a run cannot be resumed after the script's first training";
+  const std::string consent = option_for_resume(hosting.config, result.stats);
+  const char* const price = consent.empty() ? "" : ", but the loop's own variables start again";
   // `--on` fetches the model next, and gives its own advice.
-  if (!result.remote_model.empty())
-    return hosting.invitation_file.empty() ? "; --resume on that machine goes on from there" : "";
+  if (!result.remote_model.empty()) {
+    if (!hosting.invitation_file.empty())
+      return consent.empty() ? "" : cat("; a resume needs", consent);
+    return cat("; --resume", consent.empty() ? "" : " RUN", consent,
+               " on that machine goes on from there", price);
+  }
   const store::RunFolder folder = folder_of_the_model(result);
   std::error_code error;
   const bool is_latest =
@@ -336,11 +343,12 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   const store::RunSpec& config = hosting.config;
   const bool is_launched = hosting.is_scheduled || !hosting.invitation_file.empty();
   const bool reopens = result.is_cut_off && !is_launched;
-  if (config.is_script() && !reopens) return cat("; --resume ", run, " goes on from there");
+  if (config.is_script() && !reopens)
+    return cat("; --resume ", run, consent, " goes on from there", price);
   const char* const options = reopens || lacks_partitions(config.data) ? " --open" : "";
   const std::string inputs = config.is_script() ? hosting.script : input_words(config);
   return cat("; to go on, type: paceline ", config.is_script() ? "run" : "train", " --resume ", run,
-             options, inputs.empty() ? "" : " ", inputs);
+             consent, options, inputs.empty() ? "" : " ", inputs);
 }
 
 // `prefix` stands before the path of a model that is saved.
@@ -487,8 +495,9 @@ void finish(const Hosting& hosting, const HostResult& result, monitoring::Monito
 
 // A scheduler never restarts a process that has exited with 0. So that code must mean that the
 // whole job has finished, and each host waits as long as the main script lives.
-ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& result,
+ExitCode leave_job(const Hosting& hosting, const std::string& run, const HostResult& result,
                    int supervisor) {
+  JobFolder& job = *hosting.job;
   if (const Status noted = result.has_finished ? job.finish(run) : Status{}; !noted)
     notify(to_string(noted.error()));
   job.leave();
@@ -497,7 +506,9 @@ ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& res
     if (!pause_unless_stopped(supervisor)) break;
   }
   if (job.is_finished()) return ExitCode::Ok;
-  notify("the job has not finished. It goes on when it starts again");
+  const std::string consent = option_for_resume(hosting.config, result.stats);
+  notify(cat("the job has not finished. It goes on when it starts again",
+             consent.empty() ? "" : " with", consent));
   return ExitCode::Terminated;
 }
 
@@ -546,7 +557,7 @@ int run_planned(Hosting hosting, const Session& session) {
   finish(hosting, result, session.monitor);
   for (const std::string& refusal : result.refusals) notify(refusal);
   const ExitCode code =
-      hosting.job ? leave_job(*hosting.job, run, result, session.supervisor) : result.exit_code;
+      hosting.job ? leave_job(hosting, run, result, session.supervisor) : result.exit_code;
   if (code == ExitCode::Ok && !hosting.last_notice.empty()) notify(hosting.last_notice);
   if (hosting.is_scheduled && has_lost_batch_host()) end_orphaned_job(hosting, result);
   return to_int(code);

@@ -110,6 +110,14 @@ void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::
              store::name_of_run(run), "`, and then resume that run"));
 }
 
+std::string option_for_resume(const store::RunSpec& config, const core::RunStats& stats) {
+  const monitoring::Json start = parse_json_or_null(stats.start, kPeerJson);
+  const bool may_count = monitoring::field(start, "may_count") == true;
+  const auto accepted = split(config.cluster.accept_difference, ',');
+  const bool is_accepted = std::ranges::count(accepted, "counter") > 0;
+  return may_count && !is_accepted ? " --accept-difference counter" : "";
+}
+
 runtime::OwnCheckpoints find_own_checkpoints(const std::string& dir, const std::string& run,
                                              const std::string& config) {
   const auto spec = store::parse_run_spec(config, "the run's configuration");

@@ -4,6 +4,7 @@
 #include <set>
 #include <string>
 
+#include "paceline/core/run_stats.h"
 #include "paceline/launch/arguments.h"
 #include "paceline/launch/job_scheduler.h"
 #include "paceline/runtime/control.h"
@@ -26,6 +27,10 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
 monitoring::Json read_last_map(const store::RunFolder& folder);
 // Names the machines that may have trained on after `run`'s last checkpoint, except for `compared`.
 void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared);
+
+// Returns " --accept-difference counter" if the script would refuse a resume without it, or else
+// nothing. python/paceline/_step/resume.py has that refusal.
+std::string option_for_resume(const store::RunSpec& config, const core::RunStats& stats);
 
 // A machine looks below `dir` before it joins the run with this name and this RunSpec as TOML.
 runtime::OwnCheckpoints find_own_checkpoints(const std::string& dir, const std::string& run,

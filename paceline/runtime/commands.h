@@ -16,6 +16,8 @@ struct Programs {
   std::uint32_t size = 0;   // Number of workers with which the run began.
   std::string status_file;  // File from which a script reads the run's status.
   bool is_first_host = false;
+  bool run_is_resumed = false;      // Whether the first host has --resume.
+  bool resumes_on_restart = false;  // See HostOptions.
 };
 
 // The process may change its working directory, so it gets the run's folder as an absolute path.

@@ -43,6 +43,7 @@ struct HostOptions {
   NewRun run = {};
   std::optional<Admission> admission = {};  // If set, the host joins, and ignores `run`.
   bool is_scheduled = false;                // See cluster::Options.
+  bool resumes_on_restart = false;          // Whether the run belongs to a job with --resume auto.
   int supervisor = 0;  // Process of os::supervised() with which the host ends, or 0.
   std::chrono::steady_clock::time_point began;
   std::function<void(const std::string&, core::Topic)> on_notice;  // Shows a text to the user.

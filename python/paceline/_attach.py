@@ -115,8 +115,7 @@ def to_fabric(module: ModuleType) -> None:
 
     def init(original: Callable[..., None], fabric: Fabric, **options: object) -> None:
         def prepare(*objects: object) -> None:
-            paceline.prepare(*objects)
-            advice.caller = "Fabric"
+            _begin_own_loop("Fabric", objects)
             if difference:
                 current().backend.report(Effect.DIFFERENCE, "devices", difference)
 
@@ -152,8 +151,7 @@ def to_accelerate(module: ModuleType) -> None:
 
     def prepare(loader: DataLoaderShard, *objects: object) -> None:
         loader.set_epoch(loader.iteration)
-        paceline.prepare(*objects, loader)
-        advice.caller = "Accelerate"
+        _begin_own_loop("Accelerate", (*objects, loader))
 
     def collect(original: Callable[..., object], owner: Accelerator, *args: object, **kwargs: object) -> object:
         result = original(owner, *args, **kwargs)
@@ -173,6 +171,13 @@ def to_accelerate(module: ModuleType) -> None:
     _patches.ACCELERATE.wrap(module.Accelerator, "load_state", accelerator.load_state)
     for owner in (module, module.accelerator, module.data_loader):
         _patches.ACCELERATE.wrap(owner, "skip_first_batches", accelerator.skip_first_batches)
+
+
+def _begin_own_loop(caller: advice.Caller, objects: tuple[object, ...]) -> None:
+    from paceline import script
+
+    environment.claim_worker()
+    script.begin_own_loop(caller, objects)
 
 
 def _forbid(library: str, owner: object, name: str) -> None:

@@ -90,6 +90,16 @@ class TelemetrySender:
 
     def flush(self) -> None: ...
 
+class SavedWeights:
+    """The weights of a checkpoint."""
+
+    @staticmethod
+    def find(run: str | os.PathLike) -> SavedWeights | None:
+        """Returns the run's newest weights on this disk, or None."""
+
+    def read(self, name: str, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool:
+        """Returns False if no tensor has this name and this size."""
+
 def sparse_merge(runs: Sequence[tuple[Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], int]], base: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], terms: Sequence[tuple[Annotated[NDArray, dict(order='C', device='cpu')], float, float]], depth: int, groups: int, out: Annotated[NDArray, dict(order='C', device='cpu')] | None, threads: int) -> None:
     """
     Runs a `sparse::Merge`. The tuples have the fields of `sparse::Run` and `sparse::Term`.

@@ -41,7 +41,7 @@ from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
 from paceline._patches import old_files
 from paceline._state.tensors import parameters_of
-from paceline._step import telemetry
+from paceline._step import resume, telemetry
 from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable
 
@@ -153,7 +153,8 @@ def prepare(
 ) -> Any:
     """Makes this script a worker of the run.
 
-    Call it before the training loop, and again for each fold or other training.
+    Call it before the training loop, and again for each fold or other training. After `paceline run --resume`, the
+    model has the checkpoint's weights when it returns. So copy a frozen reference model before this call.
 
     Parameters
     ----------
@@ -195,6 +196,7 @@ def prepare(
     ------
     InvalidArgument
         The model is missing, both the loader and the optimizer are missing, or an option does not fit the run.
+        The run has `--resume`, but neither `--accept-difference counter` nor `depends_on_iteration_count=False`.
         A `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP.
 
     Notes
@@ -239,27 +241,16 @@ def prepare(
             "a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out"
         )
     if in_run():
-        session = current()
-        options = {"split_batches": split_batches, "after_refresh": after_refresh}
+        options: dict[str, Any] = {"split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
             versions.require("transformers")
             versions.require("accelerate")
             from paceline._adapters.trainer import attach
 
-            attach(objects[0], session, **options)
+            attach(objects[0], current(), **options)
             return objects[0]
-        Trainings.refuse_late_prepare(session, objects)
-        session.begin_training()
-        if session.components.models:
-            raise InvalidArgument(
-                "paceline.prepare() was called before", "call it once before each training, with everything"
-            )
-        session.configure(
-            loss_reduction=loss_reduction, depends_on_iteration_count=depends_on_iteration_count, **options
-        )
-        advice.caller = "script"
-        hub.note_saves()
-        _prepare_loop(objects, accumulation)
+        options |= {"loss_reduction": loss_reduction, "depends_on_iteration_count": depends_on_iteration_count}
+        begin_own_loop("script", objects, accumulation, **options)
     else:
         _script.steps_alone = 0
         for earlier in saved_steps.prepared_alone()[0]:
@@ -271,9 +262,25 @@ def prepare(
     return objects[0] if len(objects) == 1 else objects
 
 
+def begin_own_loop(caller: advice.Caller, objects: tuple[object, ...], accumulation: int = 1, **options: Any) -> None:
+    """Begins a training in the script's own loop, for `prepare` or for a framework that has attached by itself."""
+    session = current()
+    Trainings.refuse_late_prepare(session, objects)
+    session.begin_training()
+    if session.components.models:
+        raise InvalidArgument(
+            "paceline.prepare() was called before", "call it once before each training, with everything"
+        )
+    session.configure(**options)
+    advice.caller = caller
+    hub.note_saves()
+    _prepare_loop(objects, accumulation)
+
+
 def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
     """Gives the script's objects to the session, and creates the adapter that follows the script's loop."""
     session = current()
+    resume.check_variables(session.setup)
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
     loaders = _loaders_in(objects)
     session.add(*(component for component in objects if all(component is not loader for loader in loaders)))
@@ -296,6 +303,8 @@ def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
         _script.loop = OwnDataLoop(session, accumulation)
         if rank():
             offset_seeds(rank())
+    if advice.caller == "script":  # `Trainings` has done this when the framework prepared the model.
+        resume.load_weights(session.setup, session.components.models, session.components.optimizers)
 
 
 def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:

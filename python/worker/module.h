@@ -28,6 +28,7 @@ using namespace nb::literals;
 
 void bind_state_buffer(nb::module_& module);
 void bind_process(nb::module_& module);
+void bind_checkpoint(nb::module_& module);
 void bind_sparse(nb::module_& module);
 void bind_lockstep(nb::module_& module);
 void bind_policy(nb::module_& module);

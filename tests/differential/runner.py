@@ -87,6 +87,8 @@ def run_shared(case, folder, variables, step_seconds):
                 break
             (folder / "train.py").write_text(case.script())
             command += ["--resume", "latest"]
+            if case.may_count:
+                command.append("--accept-difference=counter")
         _plan_day(case, fault, folder, step_seconds)
         codes.append(execute([*command, "train.py"], folder, variables))
     return Outcome.read(folder, codes)

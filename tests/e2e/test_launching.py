@@ -168,7 +168,8 @@ echo done
     assert (tmp_path / "runs/latest/checkpoints/last.safetensors").exists(), errors
     assert not processes_of(tmp_path)
     (tmp_path / "enough").touch()
-    done = run_script("train.sh", tmp_path, 10**6, options=["--resume", "latest", "--no-python"], cwd=tmp_path)
+    options = ["--resume", "latest", "--accept-difference=counter", "--no-python"]
+    done = run_script("train.sh", tmp_path, 10**6, options=options, cwd=tmp_path)
     assert (done.returncode, done.stdout) == (0, "done\n"), done.stderr
 
 

@@ -169,6 +169,7 @@ def test_a_code_outlasts_a_freeze_a_death_and_a_resume_and_refuses_other_data(ho
     steps = check_weights(run.run_folder(0))["batches"]
 
     hosts.plug(1, "up")
-    run.begin(["east north", "south "], "--resume", run.run_folder(0).resolve(), "--max-steps", steps + 20)
+    resume = "--resume", run.run_folder(0).resolve(), "--accept-difference=counter"
+    run.begin(["east north", "south "], *resume, "--max-steps", steps + 20)
     assert run.exit_codes(0)[0] == 0
     assert check_weights(run.run_folder(0))["batches"] == steps + 20

@@ -119,7 +119,7 @@ def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     ]
 
     def run(dies):
-        resumes = ["-np", 2] if dies else ["-np", 3, "--resume", "latest"]
+        resumes = ["-np", 2] if dies else ["-np", 3, "--resume", "latest", "--accept-difference=counter"]
         done = run_script(tmp_path / "train.py", tmp_path, *["dies"] * dies, options=[*options, *resumes])
         return done, [
             list(map(int, line.split()))

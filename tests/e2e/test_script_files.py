@@ -79,6 +79,6 @@ def test_a_resumed_script_keeps_the_safetensors_of_the_epochs_that_it_passes(tmp
     (script := tmp_path / "train.py").write_text(SAFETENSORS)
     assert run_script(script, 2, cwd=tmp_path).returncode == 0
     first = (tmp_path / "epoch0.safetensors").read_bytes()
-    resumed = run_script(script, 3, options=["--resume", "latest"], cwd=tmp_path)
+    resumed = run_script(script, 3, options=["--resume", "latest", "--accept-difference=counter"], cwd=tmp_path)
     assert resumed.returncode == 0 and (tmp_path / "epoch2.safetensors").exists(), resumed.stderr
     assert (tmp_path / "epoch0.safetensors").read_bytes() == first

@@ -165,7 +165,7 @@ def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
     options = ["--exact", *FAULTS[fault]]
     if fault.startswith("resume"):
         finish(start(tmp_path, loop, fault, *options), tmp_path, code=130)
-        options += ["--resume", "latest"]
+        options += ["--resume", "latest", "--accept-difference=counter"]
     summary, errors = finish(start(tmp_path, loop, fault, *options), tmp_path)
     assert summary["steps"][0] < LAST_STEP / 2 if "sits out" in fault else (tmp_path / "fault").exists()
 

@@ -54,17 +54,6 @@ def test_an_audit_goes_on_if_its_scan_fails(monkeypatch, part):
     assert run.rule.audit_result == AuditResult.MEAN
 
 
-@pytest.mark.parametrize("is_resumed, may_count", [(True, True), (True, False), (False, True)])
-def test_a_resume_explains_itself_to_an_undeclared_loop(caplog, is_resumed, may_count):
-    def script(session):
-        session.configure(depends_on_iteration_count=may_count)
-        train_on(DataLoader(rows(8), 8), session)
-
-    FakeRun(lambda _: [5, 3]).train(script, 2, is_resumed=is_resumed)
-    for words in ("counters start again", "validations", "its own checkpoint"):
-        assert caplog.text.count(words) == (is_resumed and may_count)
-
-
 @pytest.mark.parametrize("missed", [0, 3], ids=["main_decays_alone", "late_worker"])
 def test_all_workers_apply_the_rates_of_the_script_with_the_most_steps(missed):
     def script(session):

@@ -13,6 +13,7 @@ from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
 from paceline._state.tensors import has_values, parameters_of, sample_of
+from paceline._step import resume
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
 
@@ -38,6 +39,7 @@ class Trainings:
         self._first_weights: weakref.WeakKeyDictionary[torch.nn.Module, list[list[float]]] = (
             weakref.WeakKeyDictionary()
         )
+        self._resumed_weights: list[list[list[float]]] = []  # Samples of the trained models after `--resume`.
 
     @classmethod
     def refuse_late_prepare(cls, session: Session, objects: Sequence[object]) -> None:
@@ -59,6 +61,17 @@ class Trainings:
                 self._watch(component, component)
             elif isinstance(component, torch.nn.Module):
                 self._first_weights.setdefault(component, _sample_weights(component))
+        self._load_resumed_weights(prepared)
+
+    def _load_resumed_weights(self, prepared: Sequence[object]) -> None:
+        """A script may copy its model as soon as the framework has prepared it and its optimizer."""
+        optimizers = _of_kind(torch.optim.Optimizer, self._waiting)
+        models = _trained_models(list(self._known()), optimizers)
+        has_new_part = any(part is obj for part in (*models, *optimizers) for obj in prepared)
+        if not (models and has_new_part) or current().has_joined:
+            return
+        if resume.load_weights(current().setup, models, optimizers):
+            self._resumed_weights += map(_sample_weights, models)
 
     def without_copies(self, trained: Iterable[object]) -> list[object]:
         """Returns the known objects, except the models that had the weights of a trained model when they were
@@ -70,6 +83,7 @@ class Trainings:
         originals = [
             self._first_weights[model] for model in _of_kind(torch.nn.Module, trained) if model in self._first_weights
         ]
+        originals += self._resumed_weights
         copies = [model for model, weights in self._first_weights.items() if weights in originals]
         return [obj for obj in self._known() if obj not in copies]
 

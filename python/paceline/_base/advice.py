@@ -9,6 +9,8 @@ from typing import Literal
 
 from paceline._base import environment
 
+Caller = Literal["script", "Accelerate", "Fabric", "Trainer"]
+
 WHOLE_BATCHES = "With --split-batches off, each batch stays whole"
 SLICED_BATCHES = "--split-batches on slices the batches anyway, as DDP does, and so changes the training"
 
@@ -16,7 +18,7 @@ SLICED_BATCHES = "--split-batches on slices the batches anyway, as DDP does, and
 SERVER_OPTION = "--code" if environment.settings and environment.settings.code else "--sync"
 
 # Who has given the objects of the present training to the run. Transformers and Lightning both have a Trainer.
-caller: Literal["script", "Accelerate", "Fabric", "Trainer"] = "script"
+caller: Caller = "script"
 
 
 def choose(with_prepare: str, under_framework: str) -> str:

@@ -47,7 +47,9 @@ class Settings:
     code: str = ""
     accept_difference: str = ""  # Topics, separated by commas.
     attach_timeout: float = 0.0  # in seconds
-    is_resumed: bool = False
+    is_resumed: bool = False  # Whether this machine has begun the run with `--resume`.
+    run_is_resumed: bool = False  # Whether any machine has.
+    resumes_on_restart: bool = False  # Whether the run has `--resume auto`.
     is_child: bool = False  # Whether a process that has imported PyTorch has passed these settings on.
     run_id: str = ""  # Identifier that outlasts a resume and a change of leader.
     folder: str = ""

@@ -10,7 +10,6 @@ from paceline._agreement import facts, frozen, origin
 from paceline._agreement.samples import AUGMENTED
 from paceline._base import advice, environment, versions
 from paceline._base.backend import Backend, Effect, Enrollment, report_unchecked
-from paceline._base.process import logger
 from paceline._data.generators import offset_seeds
 from paceline._patches import torchrun
 from paceline._state.components import Components
@@ -78,30 +77,6 @@ def _warn_of_batch_norm(setup: Setup, backend: Backend, replica: Replica) -> Non
         backend.report(Effect.NOTE, "batch_norm", text)
 
 
-def _explain_resume(setup: Setup) -> None:
-    """Says what `--resume` cannot restore in a loop that may keep counters."""
-    is_undeclared = setup.has_own_loop and setup.depends_on_iteration_count
-    if not (is_undeclared and setup.settings.is_resumed and setup.settings.is_main_now) or setup.phase.training:
-        return
-    if setup.uses_run_epochs:
-        epochs = ""
-    elif setup.order:
-        epochs = (
-            "The loop also passes through the finished epochs without training. "
-            "Their validations may see the untrained model, and may trigger early stopping. "
-        )
-    else:
-        epochs = "The loop also repeats its finished epochs, with their learning rates and validations. "
-    logger.warning(
-        "paceline: --resume restores the model and the optimizer, but the loop's own counters start again. "
-        "A limit of steps may then train too long, and files may get wrong step numbers. %s"
-        "If the script can resume from its own checkpoint, use that instead of --resume. "
-        "Otherwise count with paceline.steps() and paceline.epochs(), and %s",
-        epochs,
-        advice.declaration(),
-    )
-
-
 class Membership:
     """Holds the process's one connection, which outlasts its trainings.
 
@@ -143,7 +118,6 @@ class Membership:
                 offset_seeds(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
         warning = setup.compare_with_first_script()
-        _explain_resume(setup)
         backend = self.enroll(setup, replica)
         if warning:
             backend.report(Effect.UNCHECKED, "own_checkpoint", warning)

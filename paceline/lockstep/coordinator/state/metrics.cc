@@ -37,7 +37,9 @@ void Metrics::begin_phase(const protocol::Enroll& script) {
   stats_.lockstep->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = model_bytes_of(script) / sizeof(float);
   stats_.samples.budget = script.last_step;
-  stats_.start = start_of(script).dump();
+  nlohmann::json start = start_of(script);
+  start["may_count"] = script.auditing.may_count;  // The advice for a resume depends on it.
+  stats_.start = start.dump();
 }
 
 // The next audit covers only its own phase, so the warnings of this one become final.

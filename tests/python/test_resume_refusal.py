@@ -1,0 +1,53 @@
+"""`--resume` cannot restore a loop's variables, so a loop that may depend on them is refused."""
+
+import contextlib
+
+import pytest
+import torch
+from paceline import script
+from paceline._base import advice, environment, process
+from paceline._base.environment import Settings
+from paceline._step.session import Session
+from paceline.errors import InvalidArgument
+
+
+@pytest.fixture
+def begin(monkeypatch):
+    """Returns a function that makes this process a worker, and returns a model with its optimizer and its loader."""
+    with contextlib.ExitStack() as cleanup:
+
+        def begin(**settings):
+            session = Session(Settings(**settings))
+            cleanup.callback(session.cleanup.close)
+            monkeypatch.setattr(environment, "settings", session.settings)
+            monkeypatch.setattr(advice, "caller", "script")
+            monkeypatch.setattr(script, "current", lambda: session)
+            monkeypatch.setattr(script.hub, "note_saves", lambda: None)
+            model = torch.nn.Linear(2, 1)
+            return model, torch.optim.SGD(model.parameters()), torch.utils.data.DataLoader(torch.ones(4, 2))
+
+        yield begin
+
+
+@pytest.mark.parametrize("policy", ["", "bsp"])
+@pytest.mark.parametrize(
+    "call, declaration",
+    [
+        (lambda objects: script.prepare(*objects), "give paceline.prepare() depends"),
+        (lambda objects: script.Optimizer(objects[1], objects[0]), "give paceline.prepare() depends"),
+        (lambda objects: script.begin_own_loop("Accelerate", objects), "=False) after accelerator.prepare()"),
+    ],
+)
+def test_each_kind_of_loop_is_refused_with_advice_that_fits_it(begin, policy, call, declaration):
+    with pytest.raises(InvalidArgument, match="--resume cannot restore the loop's own variables") as refusal:
+        call(begin(run_is_resumed=True, policy=policy))
+    assert declaration in refusal.value.fix and "--accept-difference counter" in refusal.value.fix
+
+
+@pytest.mark.parametrize(
+    "accepted, may_count, warnings", [("data", True, 1), ("data,counter", True, 0), ("", False, 0)]
+)
+def test_a_job_hears_at_its_first_start_that_a_restart_would_be_refused(begin, caplog, accepted, may_count, warnings):
+    process.warn_once.cache_clear()
+    script.prepare(*begin(resumes_on_restart=True, accept_difference=accepted), depends_on_iteration_count=may_count)
+    assert caplog.text.count("a restart of this job will be refused") == warnings
