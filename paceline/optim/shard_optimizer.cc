@@ -128,6 +128,13 @@ void ShardOptimizer::each_state(const Visit& visit) {
   }
 }
 
+void ShardOptimizer::clear_momentum() {
+  each_state([&](std::size_t index, std::size_t, const OptimizerState& state) {
+    if (configs_[parts_[index].group].name != "sgd") return;
+    for (const std::span<float> velocity : state.vectors) std::ranges::fill(velocity, 0.0F);
+  });
+}
+
 void ShardOptimizer::read_state(std::span<float> vectors) {
   const std::size_t size = parts_.back().end;
   PACELINE_CHECK(vectors.size() == state_vectors_ * size, "room for the whole state");

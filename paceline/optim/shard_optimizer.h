@@ -54,6 +54,7 @@ class ShardOptimizer {
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
   // Returns the squared norm of the values that clipping affects. `mean` starts at `first`.
   double squared_norm(std::size_t first, std::span<const float> mean) const;
+  void clear_momentum();  // Of the groups with SGD.
 
   // ---- state for checkpoints
   // Returns the largest number of state vectors that any of the optimizers keeps.

@@ -78,10 +78,31 @@ struct Grant {
   bool operator==(const Grant&) const = default;
 };
 
+// The state of the guard against stale gradients (ADR 37).
+struct GuardState {
+  enum class Stage : std::uint8_t {
+    Watching,     // The run follows its policy.
+    Returning,    // Training has become unstable. No step begins until the open ones have ended.
+    Synchronous,  // The servers have returned to the calm weights. No gradient is stale any more.
+  };
+  Stage stage = Stage::Watching;
+  std::uint64_t norms = 0;  // Number of values in the next mean.
+  double norm = 0;          // Moving mean of the pushes' norms.
+  std::uint64_t losses = 0;
+  double loss = 0;
+  double evidence = 0;  // Grows while the pushes exceed these means.
+  Version calm = 0;     // See Update.
+  // The run's applied samples or batches at the calm weights, and at the return to them.
+  std::uint64_t calm_at = 0;
+  std::uint64_t returned_at = 0;
+  bool operator==(const GuardState&) const = default;
+};
+
 // A policy has learned this about a run. It does not depend on who the workers are.
 struct PolicyState {
   std::uint64_t superstep = 1;  // See sync::Resumed.
   double behind = 0;  // Mean staleness of recent pushes, in supersteps (optim::MeanStaleness).
+  GuardState guard = {};
   bool operator==(const PolicyState&) const = default;
 };
 
@@ -447,6 +468,10 @@ struct Update {
   float max_norm = 0;                       // With the next one, the limits of Reduction.
   float max_value = 0;
   std::optional<double> norm = {};  // Norm of the mean over all shards, if `max_norm` needs it.
+  // When this number changes, the server copies the weights that it has before the update. With 0
+  // it needs no copy.
+  Version calm = 0;
+  bool restores = false;  // The update has no pushes, and returns the weights to that copy.
 
   bool lacks_norm() const { return max_norm > 0 && !norm; }
   bool operator==(const Update&) const = default;

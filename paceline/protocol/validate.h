@@ -42,6 +42,9 @@ inline std::string_view validate(TensorKind kind) {
 inline std::string_view validate(Compression compression) {
   return require(compression <= Compression::LowRank, "an unknown compression");
 }
+inline std::string_view validate(GuardState::Stage stage) {
+  return require(stage <= GuardState::Stage::Synchronous, "an unknown stage of the guard");
+}
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Local, "an unknown mode");
 }
@@ -90,6 +93,9 @@ inline std::string_view validate(const SampleStream& stream) {
     end += range.count;
   }
   return {};
+}
+inline std::string_view validate(const GuardState& state) {
+  return require(state.norm >= 0 && state.evidence >= 0, "a negative norm or evidence");
 }
 inline std::string_view validate(const PolicyState& state) {
   return require(state.behind >= 0, "a negative staleness");
@@ -207,6 +213,7 @@ inline std::string_view validate(const ScriptTiming& timing) {
 }
 inline std::string_view validate(const Update& update) {
   if (update.share < 0 || update.share > 1) return "a share outside 0 to 1";
+  if (update.restores && !update.pushes.empty()) return "pushes in a return to earlier weights";
   return require(update.largest <= update.weight && (update.largest > 0) == (update.weight > 0),
                  "a largest weight that does not fit the total weight");
 }
