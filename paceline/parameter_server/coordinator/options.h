@@ -51,7 +51,7 @@ struct CoordinatorOptions {
   double lr = 0.1;
   optim::LrScale lr_scale = optim::LrScale::PerSample;
   optim::MomentumScale momentum_scale = optim::MomentumScale::None;
-  double clip_spikes = 0;  // Limit of a gradient's norm over the usual norm. 0: no limit.
+  double clip_spikes = 0;            // Limit of a gradient's norm over the usual norm. 0: no limit.
   bool has_staleness_guard = false;  // See StalenessGuard.
   optim::Schedule schedule;
   EvaluationOptions evaluation;
