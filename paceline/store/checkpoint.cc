@@ -11,6 +11,7 @@
 #include "paceline/os/file.h"
 #include "paceline/os/spill.h"
 #include "paceline/store/checkpoint_format.h"
+#include "paceline/store/checkpoint_migrations.h"
 
 namespace paceline {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases, group)
@@ -43,7 +44,7 @@ using nlohmann::json;
 
 constexpr const char* kManifestKey = "manifest";  // in the metadata of write_weights()
 constexpr const char* kChecksumKey = "sha256";
-constexpr const char* kFormatKey = "format";  // in both kinds of manifest
+constexpr const char* kFormatKey = StoredFormat<json>::kKey;
 
 struct Entries {
   std::vector<Entry> model;
@@ -114,16 +115,13 @@ bool is_sound(const core::Checkpoint& checkpoint) {
          checkpoint.policy_state.behind >= 0;
 }
 
-Status check_format(const json& manifest, const fs::path& file) {
-  const auto format = manifest.find(kFormatKey);
-  const bool has_number = format != manifest.end() && format->is_number_unsigned();
-  if (has_number && *format == kCheckpointFormat) return {};
-  return invalid(cat("this checkpoint has ",
-                     has_number ? cat("format ", format->get<std::uint64_t>()) : "no format number",
-                     ", but this version of Paceline reads only format ", kCheckpointFormat),
-                 "use the version of Paceline that wrote it, or start a new run. A script can load "
-                 "the weights with safetensors",
-                 file.string());
+Status migrate_manifest(json& manifest, const fs::path& file) {
+  const Status migrated = checkpoint_format().migrate(manifest);
+  if (migrated) return {};
+  return fail(migrated.error().code, migrated.error().what,
+              "use the version of Paceline that wrote it, or start a new run. A script can load "
+              "the weights with safetensors",
+              file.string());
 }
 
 Result<SavedModel> read_checked(const fs::path& path, const FileDigest& written) {
@@ -144,7 +142,7 @@ double number_or_nan(const json& value) {
 }
 
 std::string manifest_of_weights(const core::Checkpoint& model) {
-  json manifest = {{kFormatKey, kCheckpointFormat}, {"run", model}};
+  json manifest = {{kFormatKey, checkpoint_format().current()}, {"run", model}};
   if (const auto& scores = model.evaluation) {
     manifest["evaluation"] = {{"accuracy", scores->accuracy ? json(*scores->accuracy) : json()},
                               {"loss", scores->loss ? json(*scores->loss) : json()},
@@ -195,7 +193,7 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   const auto state =
       write_entries(folder / cat(name, kState), std::move(entries->state), checkpoint, {});
   if (!state) return fail(state.error());
-  json all = {{kFormatKey, kCheckpointFormat},
+  json all = {{kFormatKey, checkpoint_format().current()},
               {"run", checkpoint},
               {"files", {{kModel, *model}, {kState, *state}}}};
   // The checksum must cover the text as it is read again, and invalid UTF-8 changes on the way.
@@ -224,7 +222,7 @@ Result<Manifest> read_manifest(const fs::path& path) {
     const std::string sum = all.at("sha256");
     all.erase("sha256");
     if (sha256_hex(all.dump()) != sum) return damaged;
-    if (const Status known = check_format(all, path); !known) return fail(known.error());
+    if (auto ok = migrate_manifest(all, path); !ok) return fail(ok.error());
     Manifest manifest{all.at("run")};
     for (const std::string_view part : {kModel, kState})
       all.at("files").at(part).get_to(manifest.files[part]);
@@ -323,9 +321,9 @@ Result<std::shared_ptr<const core::Checkpoint>> read_weights(const fs::path& fil
   const auto damaged =
       fail(Code::Corruption, "this file has changed since it was written", {}, file.string());
   const std::string& manifest = saved->metadata[kManifestKey];
-  const auto parsed = parse_json<json>(manifest, kLocalJson);
+  auto parsed = parse_json<json>(manifest, kLocalJson);
   if (!parsed) return damaged;
-  if (const Status known = check_format(*parsed, file); !known) return fail(known.error());
+  if (auto ok = migrate_manifest(*parsed, file); !ok) return fail(ok.error());
   std::optional<core::Checkpoint> model = parse_manifest_of_weights(*parsed);
   if (!model || model->dataset_size == 0) return damaged;
   const auto is_there = [&](const Tensor& tensor) { return find_entry(*saved, tensor) != nullptr; };
@@ -351,8 +349,9 @@ Result<std::shared_ptr<const core::Checkpoint>> read_weights(const fs::path& fil
 std::optional<double> saved_loss(const fs::path& file) {
   auto saved = read_model(file.string());
   if (!saved) return std::nullopt;
-  const auto model =
-      parse_manifest_of_weights(parse_json_or_null(saved->metadata[kManifestKey], kLocalJson));
+  auto manifest = parse_json<json>(saved->metadata[kManifestKey], kLocalJson);
+  if (!manifest || !migrate_manifest(*manifest, file)) return std::nullopt;
+  const auto model = parse_manifest_of_weights(*manifest);
   return model && model->evaluation ? model->evaluation->loss : std::nullopt;
 }
 

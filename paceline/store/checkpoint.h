@@ -33,15 +33,10 @@
 // there whole or not at all. NAME is update-VERSION while training, at the end `final` if the run
 // is complete, else `last`. Files with other names are the user's, and stay.
 //
-// A file or a folder that cannot be read gives Code::Refused. A checkpoint of another format gives
-// Code::InvalidArgument. Neither counts as missing or damaged.
+// A file or a folder that cannot be read gives Code::Refused. A reader migrates an older format
+// (checkpoint_migrations.cc). Any other format gives Code::InvalidArgument. Neither error counts as
+// missing or damaged.
 namespace paceline::store {
-
-// Raise this number when the layout or the meaning of a checkpoint changes. It also covers the
-// script's state, which python/paceline/_state/ writes. Hosts send checkpoints to each other, so
-// raise kProtocolVersion too. Every format must keep the manifest's keys `format` and `sha256`, so
-// that other versions can tell it from damage.
-inline constexpr std::uint64_t kCheckpointFormat = 1;
 
 // Returns true if the error is about a checkpoint that may be whole. The caller must then stop,
 // because an older checkpoint or a new start would lose its training.

@@ -15,6 +15,7 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/store/checkpoint_migrations.h"
 
 namespace paceline::store {
 namespace checkpoint_test {
@@ -215,8 +216,10 @@ TEST_F(CheckpointTest, AnotherFormatIsRefusedAndNeitherSkippedNorRemoved) {
   const std::filesystem::path manifest = folder_ / "update-000000002.json";
   const std::filesystem::path next_run = folder_ / "next";
   std::filesystem::create_directory(next_run);
+  const std::uint64_t current = checkpoint_format().current();
   const std::pair<std::optional<std::uint64_t>, std::string> formats[] = {
-      {kCheckpointFormat + 1, cat("has format ", kCheckpointFormat + 1)},
+      {current + 1, cat("has format ", current + 1,
+                        ", but this version of Paceline reads formats up to ", current)},
       {std::nullopt, "has no format number"}};
   for (const auto& [format, words] : formats) {
     write(1);
@@ -227,7 +230,6 @@ TEST_F(CheckpointTest, AnotherFormatIsRefusedAndNeitherSkippedNorRemoved) {
     EXPECT_TRUE(forbids_fallback(found.error()));
     EXPECT_EQ(found.error().where, manifest);
     EXPECT_THAT(found.error().what, HasSubstr(words));
-    EXPECT_THAT(found.error().what, HasSubstr(cat("only format ", kCheckpointFormat)));
     EXPECT_THAT(damages_, IsEmpty());
     EXPECT_FALSE(newest_progress(folder_));
     EXPECT_FALSE(verify_checkpoint(folder_, "update-000000002"));
@@ -255,7 +257,7 @@ TEST_F(CheckpointTest, ABestModelOfAnotherFormatIsNotReplacedByACheckpoint) {
   const auto model = read_trained_model(run, [](const Error&) {});
   ASSERT_FALSE(model);
   EXPECT_EQ(model.error().where, run.best_model());
-  EXPECT_THAT(model.error().what, HasSubstr("reads only format"));
+  EXPECT_THAT(model.error().what, HasSubstr("reads formats up to"));
 }
 
 // The kernel kills whoever writes beyond a limit, at exactly that byte.

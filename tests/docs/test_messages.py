@@ -10,6 +10,7 @@ def test_each_quoted_message_is_in_one_source_file():
         *(docs.ROOT / "python/paceline").rglob("*.py"),
         *(docs.ROOT / "python/worker").glob("*.cc"),
         *(docs.ROOT / "paceline").rglob("*.cc"),
+        *(docs.ROOT / "paceline").rglob("*.h"),
         *(docs.ROOT / "paceline/monitoring/dashboard/web").glob("*.js"),
     ]
     # A long message is written as several literals, one on each line.

@@ -10,13 +10,19 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/store/stored_format.h"
 
 namespace paceline::trainers {
 namespace {
 
 using Json = nlohmann::ordered_json;
 
-constexpr int kManifestFormat = 2;
+// Append a migration whenever the keys or the meaning of the files change (CONTRIBUTING.md).
+const store::StoredFormat<Json>& manifest_format() {
+  static const store::StoredFormat<Json> kFormat{
+      .subject = "this prepared data", .oldest = 2, .migrations = {}};
+  return kFormat;
+}
 
 Json part_json(const Part& part) {
   return {{"rows", part.rows},
@@ -92,7 +98,7 @@ std::string to_json_text(const Manifest& manifest) {
     notes.push_back({{"column", note.column}, {"text", note.text}, {"warning", note.is_warning}});
   Json partitions = Json::array();
   for (const Part& part : manifest.partitions) partitions.push_back(part_json(part));
-  const Json json{{"format", kManifestFormat},
+  const Json json{{"format", manifest_format().current()},
                   {"notes", std::move(notes)},
                   {"partitions", std::move(partitions)},
                   {manifest.validation.name, part_json(manifest.validation)},
@@ -103,10 +109,13 @@ std::string to_json_text(const Manifest& manifest) {
 Result<Manifest> parse_manifest(std::string_view text) {
   constexpr const char* kFix = "copy the folder again, or train on the original files";
   const auto invalid = fail(Code::Corruption, "invalid manifest of a prepared data set", kFix);
-  const Json json = parse_json_or_null(text, kLocalJson);
+  Json json = parse_json_or_null(text, kLocalJson);
+  if (!json.contains("format")) return invalid;
+  if (const Status migrated = manifest_format().migrate(json); !migrated) {
+    return fail(Code::Corruption, migrated.error().what,
+                "use the version of Paceline that prepared it, or train on the original files");
+  }
   try {
-    if (json.at("format") != kManifestFormat)
-      return fail(Code::Corruption, "another version of Paceline has prepared this data", kFix);
     auto schema = schema_from_json(json.at("schema"));
     if (!schema) return invalid;
     Manifest manifest{.schema = std::move(*schema)};

@@ -16,7 +16,7 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._data.order import Order
 from paceline._data.stream import Stream
-from paceline._state import instances, state
+from paceline._state import instances, migrations, state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
 from paceline._state.edits import Edits
@@ -219,7 +219,7 @@ class Replica:
     ) -> state.File:
         """Returns the state beside the weights, which have the run's steps before `run_step`.
 
-        Checkpoints hold this state, so a change of its contents needs a new `kCheckpointFormat`.
+        Checkpoints hold this state, so a change of its contents needs a migration (migrations.py).
         """
         self.skip_to(self.progress.run_start + run_step)
         optimizers = [optimizer.state_dict() for optimizer in self.optimizers]
@@ -260,7 +260,7 @@ class Replica:
             The state does not fit this script. The worker must not train then.
         """
         try:
-            self._load(weights, state.unpack(packed, _OWN_IN_MERGES), role)
+            self._load(weights, migrations.migrate(state.unpack(packed, _OWN_IN_MERGES)), role)
         except Exception as problem:  # Foreign bytes can make the parsers raise anything.
             self._fingerprint = (-1, [])
             raise InvalidArgument(

@@ -3,8 +3,8 @@
 The format is an 8-byte length, a JSON text and the bytes of the tensors, so loading it runs no code. Tensors on the
 host are copied once, and others pass through a small buffer.
 
-Checkpoints hold these bytes. If you change the format, or what a script's state contains, raise `kCheckpointFormat` in
-paceline/store/checkpoint.h.
+Checkpoints hold these bytes. `unpack` must keep reading all that `pack` has ever written, and a change of what a
+script's state contains needs a migration (migrations.py).
 
 The bytes come from another machine, and fused optimizers do not check the shapes of their state: a short tensor makes
 them write past its end. So `load_optimizer` checks first.

@@ -1,0 +1,14 @@
+#include "paceline/store/checkpoint_migrations.h"
+
+namespace paceline::store {
+
+// Append a migration whenever the keys or the meaning of a checkpoint change (CONTRIBUTING.md).
+// A change of the script's state gets an empty one, so that older versions refuse the checkpoint
+// before a run begins. python/paceline/_state/migrations.py migrates that state.
+const StoredFormat<nlohmann::json>& checkpoint_format() {
+  static const StoredFormat<nlohmann::json> kFormat{
+      .subject = "this checkpoint", .oldest = 1, .migrations = {}};
+  return kFormat;
+}
+
+}  // namespace paceline::store
