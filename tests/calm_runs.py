@@ -31,6 +31,7 @@ DELAYS = (
     r"the run waits for late workers",
     r"the network is too slow",
     r"this run is slower than one machine",
+    r"small parts of a batch are expensive here",
     r"the network limits this run",
     r"network: ",
     r".* has been silent for ",

@@ -235,6 +235,7 @@ struct Join {
   std::optional<CommitMarker> cached = {};  // The newest weights that the worker has of this run.
   bool has_script_state = false;            // It answers FetchScriptState.
   DataPartitions partitions = {};
+  std::uint64_t reached = 0;  // End of the last samples that this process has begun to compute.
   bool operator==(const Join&) const = default;
 };
 

@@ -78,11 +78,11 @@ TEST(Script, AnyPolicyThatAppliesWholeSuperstepsMakesTheStepsOfOneMachine) {
   EXPECT_TRUE(own.stats.pushes.differences.empty());
 }
 
-TEST(Script, AStragglerGetsNoPartForWhichTheOthersWouldWaitAtTheEnd) {
-  TestScenario scenario = scripts("asp", {.positions = 2});
+TEST(Script, AStragglerGetsNoBatchForWhichTheOthersWouldWaitAtTheEnd) {
+  TestScenario scenario = scripts("asp");
   scenario.run.workers = 2;
   scenario.speeds = {{.step = std::chrono::milliseconds(100)}, {.step = std::chrono::seconds(2)}};
-  EXPECT_EQ(steps_of(run_well(scenario), 1), 2U) << "one in each epoch of 26 parts";
+  EXPECT_EQ(steps_of(run_well(scenario), 1), 2U) << "one in each epoch of 25 batches";
 }
 
 // The first seeds of the scenario file. CI runs more of them.

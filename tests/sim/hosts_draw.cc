@@ -195,6 +195,7 @@ TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration m
   run.checkpoints.every_samples /= run.batch_size;
   if (rng.chance(1, 2)) {
     script.positions = 2 + rng.below(10);
+    script.may_count = scenario.seed % 3 > 0;
     scenario.dataset_size = steps * script.positions / script.epochs;
   }
   run_as_script(scenario, std::move(script));
@@ -392,6 +393,7 @@ TestScenario draw_stalls(std::uint64_t seed) {
   if (rng.chance(1, 2)) return scenario;
   ScriptOptions script{.reads_ahead = rng.below(4), .epochs = 1 + rng.below(3)};
   if (rng.chance(1, 2)) script.positions = 2 + rng.below(10);
+  script.may_count = seed % 3 > 0;
   scenario.dataset_size = 100 * script.positions / script.epochs;
   run_as_script(scenario, std::move(script));
   return scenario;

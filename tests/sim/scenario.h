@@ -70,6 +70,8 @@ struct ScriptOptions {
   optim::OptimizerConfig optimizer = {};
   float lr = 0.1F;
   std::uint64_t positions = 1;  // Of a batch, as in core::BatchSplit. An epoch has a multiple.
+  bool may_count = false;       // As in core::BatchSplit.
+  double fixed_share = 1;       // Of a whole batch's time, which a part of any size costs.
 
   // Returns the first position that no script trains.
   std::uint64_t end(std::uint64_t epoch_size) const {

@@ -207,15 +207,17 @@ void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& set
   for (const Settlement::Applied& applied : settlement.applied) {
     stats_.workers[applied.worker.value].applied.samples += applied.samples;
   }
-  for (const auto& [push, batch] : settlement.skipped) {
-    const bool is_part = core::BatchSplit::of(stats_.start).is_split();
-    out_.log(core::Level::Warning,
-             cat("no worker could compute ", batch.count, " of the ",
-                 is_part ? "samples" : options_.unit(), ", which the run skips"));
-    if (stats_.skipped.size() == kMaxListedSkips) continue;
-    stats_.skipped.push_back(
-        {batch.begin, batch.count, push.worker, push.step, last_problem(push.worker)});
-  }
+  for (const auto& [push, batch] : settlement.skipped)
+    skipped(batch, push, last_problem(push.worker));
+}
+
+void Metrics::skipped(const Batch& batch, const PushId& push, std::string why) {
+  const bool is_part = core::BatchSplit::of(stats_.start).is_split();
+  out_.log(core::Level::Warning,
+           cat("no worker could compute ", batch.count, " of the ",
+               is_part ? "samples" : options_.unit(), ", which the run skips"));
+  if (stats_.skipped.size() == kMaxListedSkips) return;
+  stats_.skipped.push_back({batch.begin, batch.count, push.worker, push.step, std::move(why)});
 }
 
 void Metrics::differs(const core::Difference& reason) {

@@ -58,6 +58,7 @@ class Metrics {
   void applied(std::span<const PendingPush> pushes, const Settlement& settlement, Version version);
   // A push of the worker is applied, dropped or cancelled. is_supplied: free samples are left.
   void contributed(WorkerId worker, bool is_supplied);
+  void skipped(const Batch& batch, const PushId& push, std::string why);
   void differs(const core::Difference& reason);  // It warns a script's user once.
   // True: this is the first evaluation that reaches the target.
   bool evaluated(const core::EvaluationStats& evaluation);

@@ -19,6 +19,14 @@ double median_of(const auto& entries, const auto& value_of) {
 
 }  // namespace
 
+std::map<WorkerId, double> shares_of(const std::map<WorkerId, Pace>& paces) {
+  double speed = 0;
+  for (const auto& [id, pace] : paces) speed += 1 / pace.whole_pass;
+  std::map<WorkerId, double> shares;
+  for (const auto& [id, pace] : paces) shares[id] = 1 / pace.whole_pass / speed;
+  return shares;
+}
+
 void StepCosts::released(const PushId& push, Time now) {
   workers_[push.worker].open[push.step % 2] = OpenStep{push, now};
 }
@@ -55,6 +63,47 @@ std::optional<double> StepCosts::close_if_complete(const OpenStep& step) {
   // The first pass includes the warm-up.
   if (worker.recent.size() > 1) stats_.workers[push.worker.value].cost = cost_of(worker);
   return exchange;
+}
+
+double StepCosts::seconds_since(const PushId& push, Time now) const {
+  const auto worker = workers_.find(push.worker);
+  if (worker == workers_.end()) return 0;
+  const std::optional<OpenStep>& step = worker->second.open[push.step % 2];
+  return step && step->push == push ? to_seconds(now - step->released) : 0;
+}
+
+std::map<WorkerId, Pace> StepCosts::paces_of(std::span<const WorkerId> workers) const {
+  std::map<WorkerId, Pace> paces;
+  for (const WorkerId id : workers) {
+    if (const std::optional<Pace> pace = pace_of(id)) paces[id] = *pace;
+  }
+  const auto mean = [&](double Pace::*field) {
+    double sum = 0;
+    for (const auto& [id, pace] : paces) sum += pace.*field;
+    return sum / static_cast<double>(paces.size());
+  };
+  Pace usual;
+  if (!paces.empty())
+    usual = {mean(&Pace::overhead), mean(&Pace::per_batch), mean(&Pace::whole_pass)};
+  for (const WorkerId id : workers) paces.try_emplace(id, usual);
+  return paces;
+}
+
+// The median changes slowly, but another job can slow a machine down at once. So the last pass
+// counts if it differs clearly. One stall must not make a worker seem useless.
+std::optional<Pace> StepCosts::pace_of(WorkerId id) const {
+  constexpr double kClearChange = 1.5;
+  constexpr double kMaxSlowdown = 4;
+  constexpr double kMaxFixedShare = 0.99;
+  const auto worker = workers_.find(id);
+  if (worker == workers_.end() || worker->second.recent.size() < 2) return std::nullopt;
+  const core::StepCost& cost = stats_.workers[id.value].cost;
+  const double fixed = std::min(cost.fixed.value_or(0), kMaxFixedShare);
+  const Timing& last = worker->second.recent.back();
+  const double latest = last.pass / (fixed + (1 - fixed) * last.share);
+  const bool has_changed = latest > kClearChange * cost.batch || kClearChange * latest < cost.batch;
+  const double whole = has_changed ? std::min(latest, kMaxSlowdown * cost.batch) : cost.batch;
+  return Pace{cost.exchange + fixed * whole, (1 - fixed) * whole, whole};
 }
 
 void StepCosts::add(Worker& worker, const Timing& timing) {

@@ -4,12 +4,26 @@
 #include <deque>
 #include <map>
 #include <optional>
+#include <span>
 
 #include "paceline/core/run_stats.h"
 
 namespace paceline::parameter_server {
 
-// Measures the StepCost of each worker. The number of parts and the reported speed-up depend on it.
+// Predicts a worker's next step. All fields are seconds.
+struct Pace {
+  double overhead = 0;    // The exchange, and the fixed cost of a pass.
+  double per_batch = 1;   // The rest of a whole batch's pass. It is above 0.
+  double whole_pass = 1;  // A whole batch without the exchange.
+
+  double seconds(double share) const { return overhead + share * per_batch; }
+  double share_within(double seconds) const { return (seconds - overhead) / per_batch; }
+};
+
+// Returns each worker's speed over the sum of the speeds.
+std::map<WorkerId, double> shares_of(const std::map<WorkerId, Pace>& paces);
+
+// Measures the StepCost of each worker. The sizes of parts and the reported speed-up depend on it.
 //
 // A step lasts from its release to its complete push. The worker times the pass, and the rest is
 // the *exchange*. The fixed share of a pass comes from two consecutive passes of different sizes,
@@ -25,6 +39,10 @@ class StepCosts {
   // given `share` of a batch.
   std::optional<double> pushed(const PushId& push, double share, Time now);
   std::optional<double> reported(const PushId& push, Duration pass, std::uint32_t gradients);
+
+  // A worker without a measurement gets the mean pace of the others.
+  std::map<WorkerId, Pace> paces_of(std::span<const WorkerId> workers) const;
+  double seconds_since(const PushId& push, Time now) const;  // Since its release, or 0.
 
  private:
   struct OpenStep {
@@ -48,6 +66,7 @@ class StepCosts {
 
   OpenStep* find(const PushId& push);
   std::optional<double> close_if_complete(const OpenStep& step);
+  std::optional<Pace> pace_of(WorkerId worker) const;
   static void add(Worker& worker, const Timing& timing);
   static core::StepCost cost_of(const Worker& worker);
 

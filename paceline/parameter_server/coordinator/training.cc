@@ -32,7 +32,8 @@ Training::Training(Parts parts, RunState state)
       version_(state.version),
       ledger_(std::move(state.ledger)),
       slots_(roster_.slots()),
-      assignment_(make_assignment(options_, strategy_, roster_, slots_, metrics_.stats(), ledger_,
+      assignment_(make_assignment({options_, out_, strategy_, roster_, slots_, metrics_.stats(),
+                                   ledger_, leases_, costs_, main_loop_},
                                   state.superstep)),
       leases_({strategy_, roster_, *assignment_}, std::move(state.workers)),
       pushes_(std::move(state.pushes)),
@@ -130,6 +131,11 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   for (const WorkerId worker : decision.release) {
     if (slots_[worker] == SlotState::Computing) send_lease(worker);
   }
+  go_on();
+}
+
+// Samples are free or settled now, so idle workers may have work again, or the epoch may be over.
+void Training::go_on() {
   recall_drained();
   if (!ledger_.is_done()) return;
   if (options_.samples > 0) return end({ExitCode::Ok, "every sample of the budget is applied"});
@@ -278,6 +284,8 @@ void Training::regroup() {
 void Training::release(WorkerId id, protocol::Decide& decide) {
   WorkerLease& worker = leases_[id];
   const bool is_in_flight = std::exchange(worker.is_in_flight, false);
+  if (!is_in_flight && assignment_->must_wait(id)) return drain(id);
+  if (!is_in_flight && assignment_->has_outdated_lease(id)) leases_.take_back(id);
   if (!leases_.supply(id) && !is_in_flight) return drain(id);
   slots_.apply(id, SlotEvent::Release, out_.now());
   metrics_.released(id);
@@ -360,6 +368,7 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   if (!push->hold(server, held.arrival)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);
+  roster_.reach(id, push->first.begin + push->first.count);
   metrics_.pushed(id);
   deadlines_.pushed(id, out_.now());
   deadlines_.computed({push->first.begin, push->first.count});
@@ -455,17 +464,24 @@ void Training::enter_policy(WorkerId id) {
 // (ADR 23). So while its process answers, the run waits for its overdue step. The other scripts
 // probably validate too, and cancelling their steps would not end that wait.
 void Training::take_over_from_late_workers() {
-  if (ending_ || !options_.takes_over || !strategy_.policy().allows_takeovers()) return;
+  const WorkerId main = roster_.machines().main();
+  if (ending_ || !options_.takes_over) return;
+  if (!strategy_.policy().allows_takeovers() && !assignment_->must_wait(main)) return;
   if (slots_.count(SlotState::Waiting) + slots_.count(SlotState::Drained) == 0) return;
   if (const auto next = deadlines_.next_after(out_.now()))
     out_.emit(core::SetTimer{core::TimerId::Wake, *next});
   const std::vector<WorkerId> overdue = deadlines_.overdue(out_.now());
-  const WorkerId main = roster_.machines().main();
   const bool is_main_busy =
       options_.stream_unit == StreamUnit::Batches && std::ranges::binary_search(overdue, main) &&
       !std::ranges::binary_search(roster_.silent(out_.now(), kMissedHeartbeat), main);
   if (is_main_busy) return;
-  for (const WorkerId id : overdue) is_leaving(id) ? dismiss(id) : take_over(id);
+  for (const WorkerId id : overdue) {
+    if (is_leaving(id)) {
+      dismiss(id);
+    } else if (assignment_->may_cancel(id)) {
+      take_over(id);
+    }
+  }
 }
 
 // The worker leaves only the policy. It keeps its incarnation, so it needs just one pull to return.
@@ -484,17 +500,31 @@ void Training::take_over(WorkerId id) {
 // The worker has no samples, so the policy must not wait for it.
 void Training::drain(WorkerId id) {
   slots_.apply(id, SlotEvent::Drain, out_.now());
-  metrics_.drained(id);
+  if (!assignment_->must_wait(id)) metrics_.drained(id);
   feed(sync::Left{id});
 }
 
 void Training::recall_drained() {
-  if (slots_.count(SlotState::Drained) == 0 || !ledger_.has_free()) return;
   for (WorkerId id{0}; id.value < slots_.size() && slots_.count(SlotState::Drained) > 0;
        ++id.value) {
-    if (!ending_ && slots_[id] == SlotState::Drained && assignment_->has_more_for(id))
-      enter_policy(id);
+    if (!ending_ && slots_[id] == SlotState::Drained && leases_.has_step_for(id)) enter_policy(id);
   }
+}
+
+// Under BSP the step then counts with the samples that have arrived.
+void Training::skip_stranded() {
+  const std::vector<Batch> stranded = assignment_->stranded();
+  if (!main_loop_.gives_up(!stranded.empty(), out_.now())) return;
+  for (const Batch& batch : stranded) {
+    ledger_.skip({batch.begin, batch.count});
+    metrics_.skipped(batch, leases_[main_loop_.worker()].push(main_loop_.worker()),
+                     "only the main worker is left, and its loop has passed their batch");
+  }
+  metrics_.set_progress(version_, ledger_);
+  quarantine_.settled({});
+  protocol::Decide decide;
+  apply(assignment_->take_complete(), decide);
+  publish(std::move(decide));
 }
 
 bool Training::awaits_last_push(WorkerId id, const protocol::Goodbye& goodbye) {
@@ -562,6 +592,9 @@ void Training::tick(ExitCode failure) {
   }
   if (ending_) return;
   take_over_from_late_workers();
+  skip_stranded();
+  go_on();
+  if (auto advice = split_advice_.tick()) out_.log(core::Level::Warning, std::move(*advice));
   if (regrouping_) next_group_ = regrouping_->tick();
   if (next_group_) regroup();
   for (const auto& [id, since] : std::map(slots_.away())) {

@@ -17,6 +17,8 @@
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
 #include "paceline/parameter_server/coordinator/samples/leases.h"
+#include "paceline/parameter_server/coordinator/samples/main_loop.h"
+#include "paceline/parameter_server/coordinator/split_advice.h"
 #include "paceline/parameter_server/coordinator/step_costs.h"
 #include "paceline/parameter_server/coordinator/update_rule.h"
 
@@ -127,6 +129,8 @@ class Training {
   void take_over(WorkerId worker);
   void drain(WorkerId worker);
   void recall_drained();
+  void go_on();
+  void skip_stranded();
   void dismiss(WorkerId worker);
   void time_step(const PendingPush& push);
   void note_exchange(const PushId& push, std::optional<double> seconds);
@@ -152,9 +156,11 @@ class Training {
   CompressionChoice compression_{options_, roster_.machines(), metrics_.stats(),
                                  strategy_.policy().is_asynchronous() && !strategy_.code()};
   Quarantine quarantine_;
+  MainLoop main_loop_{options_, roster_, quarantine_};
   GradientNorms norms_{options_, roster_, strategy_};
   StepDeadlines deadlines_;
   StepCosts costs_{metrics_.stats()};
+  SplitAdvice split_advice_{roster_, strategy_, costs_, metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};
   core::RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   std::optional<Regrouping> regrouping_;  // With partitioned data.

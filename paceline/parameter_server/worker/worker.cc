@@ -127,7 +127,8 @@ void Worker::send_join() {
                            .profile = trainer.profile,
                            .cached = cached_.marker(),
                            .has_script_state = trainer.has_script_state,
-                           .partitions = trainer.partitions});
+                           .partitions = trainer.partitions,
+                           .reached = reached_});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {
@@ -232,6 +233,7 @@ void Worker::compute_next() {
   std::optional<core::Compute> compute = stay_->steps.begin();
   if (!compute) return;
   if (const Status ok = follow_code(); !ok) return fail(ExitCode::Bug, to_string(ok.error()));
+  reached_ = std::max(reached_, compute->begin + compute->count);
   compute->encoder = stay_->encoder;
   compute->gradients = stay_->gradients = stay_->encoder->gradients(compute->count, compute->batch);
   compute->share = stay_->encoder->share();

@@ -151,6 +151,7 @@ class Worker {
   ComputeSlot slot_;
   ServerLinks links_;
   std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
+  std::uint64_t reached_ = 0;       // See protocol::Join::reached.
   WorkerOptions options_;
   BufferPool& pool_;
   TableCache tables_{out_, options_.trainer.tensors};

@@ -10,6 +10,7 @@
 #include "tests/sim/checked_run.h"
 #include "tests/sim/parameter_server/audit.h"
 #include "tests/sim/parameter_server/clipping_trainer.h"
+#include "tests/sim/parameter_server/main_loop_checker.h"
 #include "tests/sim/parameter_server/restore_checker.h"
 #include "tests/sim/parameter_server/sources.h"
 
@@ -126,6 +127,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     TestProcess& process = processes_[pid];
     process.generation = spawn.generation;
     process.is_main = spawn.is_main;
+    if (spawn.is_main && main_pid_.value_or(pid) != pid) main_loop_.see_new_main();
+    if (spawn.is_main) main_pid_ = pid;
     process.progressed = std::max(process.progressed, process.paused_until);
     if (had_coordinator && pid == coordinator_pid_) {
       expect_policy();
@@ -217,13 +220,22 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   Duration draw_compute_time(Pid pid) override {
     const Step step = batches_begun(node_of(pid).index);
-    const Duration took = Cluster::draw_compute_time(pid);
+    const Duration took =
+        std::chrono::round<Duration>(Cluster::draw_compute_time(pid) * share_of_time(pid));
     std::erase_if(waiting_faults_, [&](const Fault* fault) {
       if (fault->node != node_of(pid) || fault->step != step) return false;
       world_.plan(world_.now() + took / 2, [this, fault] { inject(*fault); });
       return true;
     });
     return took;
+  }
+
+  // A script's pass over a part is shorter than that over a whole batch.
+  double share_of_time(Pid pid) const {
+    if (!test_.script || test_.script->positions == 1) return 1;
+    const double fixed = test_.script->fixed_share;
+    return fixed + (1 - fixed) * static_cast<double>(processes_[pid].thread.job->count) /
+                       static_cast<double>(test_.script->positions);
   }
 
   void finish_compute(Pid pid, std::uint32_t serial) override {
@@ -248,6 +260,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     TestProcess& process = processes_[pid];
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
+      main_loop_.see_new_main();
       if (process.is_main && process.script != nullptr) {
         process.script->has_ended() ? hosts_.say(pid, cluster::ScriptEnded{})
                                     : hosts_.say(pid, cluster::ActsAsMain{});
@@ -289,6 +302,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       }
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
       restores_.see_compute(pid, *compute);
+      if (host_checker_.has_lost_main() || host_checker_.is_forked()) main_loop_.see_new_main();
+      fail(main_loop_.see_part(process.is_main, compute->begin));
       fail(audit_.tables().computes(pid, *compute));
       fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));
     } else if (const auto* record = std::get_if<core::Record>(&output)) {
@@ -419,6 +434,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   std::vector<const Fault*> waiting_faults_;  // They wait for a step of their worker.
   Audit audit_;
   RestoreChecker restores_{test_, topology_, hosts_, host_checker_};
+  MainLoopChecker main_loop_{test_};
+  std::optional<Pid> main_pid_;
   // A master that was cut off has ended the run alone. The other hosts go on without its
   // partitions, so the last coordinator does not belong to the run's exit code.
   bool is_stranded_ = false;

@@ -167,7 +167,7 @@ class UpdateChecker {
   std::string take(const PushId& push, const protocol::SampleStream& samples);
   void put(const PushId& push, std::uint64_t begin, std::uint64_t end, SampleState state);
   void give_back(const PushId& push, const Step& step);
-  std::string check_script_end() const;
+  std::string check_script_end(const core::RunStats& stats) const;
   const optim::OptimizerConfig& optimizer() const {
     return scenario_.script ? scenario_.script->optimizer : scenario_.run.optimizer;
   }

@@ -31,8 +31,9 @@ Script::Script(const TestScenario& scenario, std::uint32_t rank, core::GradientS
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
   info_.reads_ahead = options_.reads_ahead;
   info_.optimizer_configs = {parameter_server::to_protocol(options_.optimizer)};
-  info_.start = cat(R"({"epoch": 0, "step": 0, "batch_size": null, "batch_positions": )",
-                    options_.positions, "}");
+  info_.start =
+      cat(R"({"epoch": 0, "step": 0, "batch_size": null, "batch_positions": )", options_.positions,
+          R"(, "may_count": )", options_.may_count ? "true}" : "false}");
   info_.max_steps = options_.max_steps;
 }
 

@@ -103,6 +103,12 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
                     .arrived = std::vector<bool>(scenario_.run.servers)};
   }
   if (code_) return take_superstep(push, lease, step->second);
+  // A main worker that has lost its helpers gets other parts than those that it has read ahead.
+  Stream& stream = streams_[{worker, lease.incarnation}];
+  if (is_new && lease.samples.first > stream.pushed && unit() > 1) {
+    put(push, stream.pushed, stream.positions.size(), SampleState::Free);
+    stream.positions.resize(stream.pushed = lease.samples.first, ~std::uint64_t{0});
+  }
   const bool has_fixed_batches = scenario_.policy == "bsp" && is_calm_ && !scenario_.script;
   if (is_new && has_fixed_batches &&
       lease.samples.ranges.front().begin !=
@@ -793,7 +799,7 @@ std::string UpdateChecker::adopt(const parameter_server::Server& server, std::ui
 
 // The scripts train every batch before their end and none after it. Only an early end of the main
 // script, or the loss of it, leaves batches untrained.
-std::string UpdateChecker::check_script_end() const {
+std::string UpdateChecker::check_script_end(const core::RunStats& stats) const {
   const std::uint64_t end = scenario_.script->end(scenario_.dataset_size);
   const auto& breaks = scenario_.script->breaks_after;
   const bool may_end_early = scenario_.may_fail || (!breaks.empty() && breaks.front());
@@ -802,6 +808,9 @@ std::string UpdateChecker::check_script_end() const {
       return cat("invariant 6: batch ", i, " is trained after the end");
   }
   if (samples_ == end || may_end_early) return {};
+  // A loop that may count its steps does not repeat one for the samples of a lost worker.
+  const bool is_listed = samples_ + stats.samples.skipped * unit() >= end;
+  if (scenario_.script->may_count && is_listed) return {};
   return cat("invariant 6: ", samples_, " of the scripts' ", end, " batches are applied");
 }
 
@@ -820,7 +829,7 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
   for (const auto& [staleness, count] : stats.pushes.staleness) stale += count;
   const bool is_counted = had_takeover_ || (stats.pushes.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "invariant 6: the pushes are miscounted";
-  if (scenario_.script) return check_script_end();
+  if (scenario_.script) return check_script_end(stats);
   if (stats.target_reached && scenario_.run.evaluation.stop_at_target) return {};
   if (samples_ + stats.samples.skipped == scenario_.run.samples) return {};
   return cat("invariant 6: ", samples_, " of ", scenario_.run.samples, " samples are applied");

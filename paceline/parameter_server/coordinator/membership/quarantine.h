@@ -44,7 +44,9 @@ class Quarantine {
   void forget(WorkerId worker) { guard_.forget(worker); }  // A new host has its rank.
 
   bool holds_back(WorkerId worker) const;
-  bool is_removed(WorkerId worker) const { return guard_.is_banned(worker) && !is_main(worker); }
+  bool is_banned(WorkerId worker) const { return guard_.is_banned(worker); }
+  bool is_removed(WorkerId worker) const { return is_banned(worker) && !is_main(worker); }
+  std::optional<WorkerId> suspect() const { return guard_.suspect(); }
   // The caller must end the incarnations of these workers.
   std::vector<WorkerId> take_expelled() { return std::exchange(expelled_, {}); }
 

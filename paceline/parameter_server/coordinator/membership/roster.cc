@@ -300,7 +300,12 @@ Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) 
   worker.caches_model = join.caches_model;
   worker.has_script_state = join.has_script_state;
   worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
+  worker.reached = join.reached;
   return {JoinStatus::Admitted, worker.incarnation};
+}
+
+void Roster::reach(WorkerId worker, std::uint64_t position) {
+  workers_[worker.value].reached = std::max(reached(worker), position);
 }
 
 void Roster::adopt(WorkerId worker, Incarnation earlier) {

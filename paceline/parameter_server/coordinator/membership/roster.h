@@ -120,6 +120,9 @@ class Roster {
   std::vector<WorkerId> ready_workers() const;
   std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
   std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
+  // The end of the last samples that the worker has pushed, or had begun when it joined.
+  std::uint64_t reached(WorkerId worker) const { return workers_[worker.value].reached; }
+  void reach(WorkerId worker, std::uint64_t position);
   bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
   bool has_script_state(WorkerId worker) const { return workers_[worker.value].has_script_state; }
   Time empty_since() const { return empty_since_; }  // Valid if count() is 0.
@@ -166,6 +169,7 @@ class Roster {
     std::uint64_t process_id = 0;
     std::uint64_t attempt = 0;  // The Join::attempt that began this incarnation.
     std::uint64_t reads_ahead = 0;
+    std::uint64_t reached = 0;
     Time heard{};
     std::vector<std::uint64_t> replaced = {};  // The last processes that lost this slot.
   };

@@ -9,8 +9,7 @@
 #include <utility>
 
 #include "paceline/core/sample_order.h"
-#include "paceline/parameter_server/coordinator/samples/leased_samples.h"
-#include "paceline/parameter_server/coordinator/samples/part_count.h"
+#include "paceline/parameter_server/coordinator/samples/part_planner.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -142,8 +141,8 @@ class PartsOnDemand : public EqualParts {
   PartsOnDemand(const Roster& roster, const core::RunStats& stats, Ledger& ledger)
       : EqualParts(roster, ledger), stats_(stats) {}
 
-  std::uint64_t ahead(std::uint64_t reads_ahead) const override {
-    return reads_ahead * usual_size();
+  bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const override {
+    return samples.size() > reads_ahead * usual_size();
   }
 
   // Each worker gets its first part of an epoch, so that its speed is measured again.
@@ -162,8 +161,6 @@ class PartsOnDemand : public EqualParts {
 
  protected:
   std::uint64_t parts() const override { return roster_.split().parts(roster_.ready_count()); }
-
-  const core::RunStats& stats_;
 
  private:
   std::uint64_t usual_size() const { return step_size() / parts(); }
@@ -184,32 +181,20 @@ class PartsOnDemand : public EqualParts {
     return parts >= ratio(ledger_.free_count(), usual_size());
   }
 
+  const core::RunStats& stats_;
   std::map<WorkerId, std::uint64_t> epoch_ends_;  // End of the epoch of each worker's last part.
 };
 
 // Under an asynchronous policy, each push of a script is an update of its own, with the learning
 // rate and the clipping of its step. That also holds at a barrier.
 //
-// PartCount divides a batch so that the mean gradient is at most one step late. If a batch cannot
-// be divided that far, an update counts as at most 2/n of a step. Otherwise four workers could
+// With whole batches, an update counts as at most 2/n of a step. Otherwise four workers could
 // diverge at a learning rate that suits one machine (docs/explanation/learning.md).
-class StepsOnDemand final : public PartsOnDemand {
+class StepsOnDemand : public PartsOnDemand {
  public:
   StepsOnDemand(const Roster& roster, const WorkerSlots& slots, const core::RunStats& stats,
                 Ledger& ledger)
       : PartsOnDemand(roster, stats, ledger), slots_(slots) {}
-
-  // All parts of a batch have one size, so the script sees few different shapes.
-  std::optional<Batch> lease(WorkerId worker) override {
-    const Batch free = ledger_.peek(worker, has_others());
-    if (free.count > 0 && free.begin >= batch_end_) {
-      batch_end_ = (free.begin / step_size() + 1) * step_size();
-      parts_ = part_count_.next(roster_.split(), costs());
-    }
-    const std::optional<Batch> part = PartsOnDemand::lease(worker);
-    if (part) part_count_.leased(worker);
-    return part;
-  }
 
   void hold_back(std::vector<PendingPush>& pushes) override {
     std::ranges::sort(pushes, {}, [](const PendingPush& push) { return push.first.begin; });
@@ -235,16 +220,6 @@ class StepsOnDemand final : public PartsOnDemand {
  private:
   static constexpr double kMaxStepsInFlight = 2;
 
-  std::vector<core::StepCost> costs() const {
-    std::vector<core::StepCost> costs;
-    for (const WorkerId id : roster_.ready_workers()) {
-      if (slots_[id] != SlotState::Cancelled) costs.push_back(stats_.workers[id.value].cost);
-    }
-    return costs;
-  }
-
-  std::uint64_t parts() const override { return parts_; }
-
   // A late worker has nothing in flight, so it must not shrink the updates of the others.
   std::uint64_t superstep_size() const override {
     const std::uint64_t ready = roster_.ready_count();
@@ -254,9 +229,54 @@ class StepsOnDemand final : public PartsOnDemand {
 
   const WorkerSlots& slots_;
   std::deque<PendingPush> held_;  // Empty between two decisions.
-  PartCount part_count_;
-  std::uint64_t batch_end_ = 0;  // End of the newest batch with a leased part.
-  std::uint64_t parts_ = 1;      // Number of parts of that batch.
+};
+
+// The same for batches that can be divided. The PartPlanner gives the main worker one part of each
+// batch, as long as the run trusts that worker.
+class PlannedParts final : public StepsOnDemand {
+ public:
+  explicit PlannedParts(const AssignmentParts& parts)
+      : StepsOnDemand(parts.roster, parts.slots, parts.stats, parts.ledger),
+        options_(parts.options),
+        main_(parts.main),
+        planner_({parts.out, parts.roster, parts.slots, parts.ledger, parts.leases, parts.costs,
+                  parts.main}) {}
+
+  bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const override {
+    return samples.batches().size() > reads_ahead;
+  }
+
+  bool has_more_for(WorkerId worker) const override {
+    if (!main_.is_trusted()) return StepsOnDemand::has_more_for(worker);
+    return planner_.next(worker).has_value();
+  }
+
+  std::optional<Batch> lease(WorkerId worker) override {
+    if (!main_.is_trusted()) return StepsOnDemand::lease(worker);
+    const std::optional<protocol::Range> part = planner_.next(worker);
+    if (!part) return std::nullopt;
+    planner_.leased(worker, *part);
+    return ledger_.lease(*part, step_size());
+  }
+
+  // Only a takeover ends the wait for a helper whose script has left its loop.
+  bool must_wait(WorkerId worker) const override {
+    return leads(worker) && options_.takes_over && planner_.is_main_early();
+  }
+  bool has_outdated_lease(WorkerId worker) const override {
+    return leads(worker) && planner_.is_main_lease_outdated();
+  }
+  bool may_cancel(WorkerId worker) const override { return !leads(worker); }
+  std::vector<Batch> stranded() const override {
+    return leads(main_.worker()) ? planner_.stranded() : std::vector<Batch>();
+  }
+
+ private:
+  bool leads(WorkerId worker) const { return worker == main_.worker() && main_.is_trusted(); }
+
+  const CoordinatorOptions& options_;
+  const MainLoop& main_;
+  PartPlanner planner_;
 };
 
 // BSP makes the steps of one machine only if each update has exactly one batch. But its barrier
@@ -264,12 +284,31 @@ class StepsOnDemand final : public PartsOnDemand {
 // then wait here, and the next superstep computes the missing parts from the same parameters.
 class OneBatchAtATime final : public EqualParts {
  public:
-  using EqualParts::EqualParts;
+  OneBatchAtATime(const Roster& roster, Ledger& ledger, const MainLoop& main)
+      : EqualParts(roster, ledger), main_(main) {}
 
-  std::uint64_t ahead(std::uint64_t) const override { return 0; }
+  bool is_supplied(const LeasedSamples& samples, std::uint64_t) const override {
+    return samples.size() > 0;
+  }
+
+  // The main worker gets one part of each batch, so a batch does not begin without it.
   bool has_more_for(WorkerId worker) const override {
     const Batch free = ledger_.peek(worker, has_others());
-    return free.count > 0 && free.begin < batch_end();
+    if (free.count == 0 || free.begin >= batch_end()) return false;
+    if (!main_.is_trusted()) return true;
+    const bool has_begun = free.begin / step_size() < main_.next_batch();
+    if (worker == main_.worker()) return !has_begun || main_.may_repeat(free);
+    // Workers get their parts by rank, so a successor of worker 0 may come after this worker.
+    const bool may_lead = worker < main_.worker() && roster_.is_ready(main_.worker());
+    return has_begun || free.begin % step_size() > 0 || may_lead;
+  }
+
+  std::vector<Batch> stranded() const override {
+    const auto can_train = [&](WorkerId worker) { return has_more_for(worker); };
+    if (!roster_.is_ready(main_.worker()) ||
+        std::ranges::any_of(roster_.ready_workers(), can_train))
+      return {};
+    return ledger_.free_between(0, batch_end());
   }
 
   void hold_back(std::vector<PendingPush>& pushes) override {
@@ -287,6 +326,7 @@ class OneBatchAtATime final : public EqualParts {
  private:
   std::uint64_t batch_end() const { return (ledger_.first_open() / step_size() + 1) * step_size(); }
 
+  const MainLoop& main_;
   std::vector<PendingPush> held_;
 };
 
@@ -394,10 +434,9 @@ class GroupMeans final : public SharedSuperstep {
 
 }  // namespace
 
-std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
-                                            const Strategy& strategy, const Roster& roster,
-                                            const WorkerSlots& slots, const core::RunStats& stats,
-                                            Ledger& ledger, std::optional<Batch> superstep) {
+std::unique_ptr<Assignment> make_assignment(const AssignmentParts& parts,
+                                            std::optional<Batch> superstep) {
+  const auto& [options, out, strategy, roster, slots, stats, ledger, leases, costs, main] = parts;
   const core::BatchSplit& split = roster.split();
   if (const GradientCode* const code = strategy.code()) {
     if (strategy.group()->coding().has_plain_pushes)
@@ -408,12 +447,14 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                              roster.superstep_size(), ledger, superstep);
   }
   const bool is_script = options.stream_unit == StreamUnit::Batches;
-  if (is_script && strategy.policy().is_asynchronous())
+  if (is_script && strategy.policy().is_asynchronous()) {
+    if (split.is_split()) return std::make_unique<PlannedParts>(parts);
     return std::make_unique<StepsOnDemand>(roster, slots, stats, ledger);
+  }
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
   if (strategy.policy().applies_whole_supersteps())
-    return std::make_unique<OneBatchAtATime>(roster, ledger);
+    return std::make_unique<OneBatchAtATime>(roster, ledger, main);
   return std::make_unique<PartsOnDemand>(roster, stats, ledger);
 }
 

@@ -7,16 +7,22 @@
 #include <span>
 #include <vector>
 
+#include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/parameter_server/coordinator/membership/roster.h"
 #include "paceline/parameter_server/coordinator/membership/worker_slots.h"
 #include "paceline/parameter_server/coordinator/push_tracker.h"
+#include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 
 // A push may stand for a whole batch, a part of one, or partitions that other workers compute too.
 // That changes what a worker leases, how much its push weighs, and which samples an update settles.
 // The three answers must fit together, or samples count twice. So one Assignment gives all three,
 // and Training calls it in the same way for each kind of push.
 namespace paceline::parameter_server {
+
+class Leases;
+class MainLoop;
+class StepCosts;
 
 // The weights of one update's pushes, for its protocol::Update.
 struct Weights {
@@ -58,9 +64,19 @@ class Assignment {
   virtual std::uint32_t batches() const { return 1; }  // In a step. A code has several.
   // Returns the share of a batch's samples that each gradient of the worker covers.
   virtual double share_of(WorkerId) const { return 1; }
-  // Samples to lease in advance, for a worker with this protocol::Join::reads_ahead.
-  virtual std::uint64_t ahead(std::uint64_t reads_ahead) const { return reads_ahead; }
+  // Whether a worker with this protocol::Join::reads_ahead has enough samples.
+  virtual bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const {
+    return samples.size() > reads_ahead;
+  }
   virtual bool has_more_for(WorkerId worker) const = 0;
+
+  // ---- a script's main loop (main_loop.h)
+  // Whether the worker's next step waits for another worker.
+  virtual bool must_wait(WorkerId) const { return false; }
+  // Whether the worker should give back what it has read ahead, and get other samples.
+  virtual bool has_outdated_lease(WorkerId) const { return false; }
+  virtual bool may_cancel(WorkerId) const { return true; }
+  virtual std::vector<Batch> stranded() const { return {}; }
 
   // The samples of one step, or fewer. Null: the ledger has none for this worker.
   virtual std::optional<Batch> lease(WorkerId worker) = 0;
@@ -78,10 +94,22 @@ class Assignment {
   virtual Settlement settle(std::span<const PendingPush> pushes) = 0;
 };
 
-// All references must outlive the result. superstep: under a code, the samples that are leased.
-std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
-                                            const Strategy& strategy, const Roster& roster,
-                                            const WorkerSlots& slots, const core::RunStats& stats,
-                                            Ledger& ledger, std::optional<Batch> superstep);
+// All references must outlive the assignment. The last three objects need not exist yet.
+struct AssignmentParts {
+  const CoordinatorOptions& options;
+  const core::Outbox& out;
+  const Strategy& strategy;
+  const Roster& roster;
+  const WorkerSlots& slots;
+  const core::RunStats& stats;
+  Ledger& ledger;
+  const Leases& leases;
+  const StepCosts& costs;
+  const MainLoop& main;
+};
+
+// superstep: under a code, the samples that are leased.
+std::unique_ptr<Assignment> make_assignment(const AssignmentParts& parts,
+                                            std::optional<Batch> superstep);
 
 }  // namespace paceline::parameter_server

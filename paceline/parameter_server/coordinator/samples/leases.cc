@@ -33,12 +33,17 @@ void Leases::recode() {
 // One sample is enough for a step.
 bool Leases::supply(WorkerId id) {
   LeasedSamples& samples = (*this)[id].samples;
-  while (samples.size() <= assignment_.ahead(roster_.reads_ahead(id))) {
+  while (!assignment_.is_supplied(samples, roster_.reads_ahead(id))) {
     const std::optional<Batch> batch = assignment_.lease(id);
     if (!batch) break;
     samples.append(*batch, assignment_.step_size());
   }
   return samples.size() > 0;
+}
+
+bool Leases::has_step_for(WorkerId id) const {
+  return !assignment_.must_wait(id) &&
+         ((*this)[id].samples.size() > 0 || assignment_.has_more_for(id));
 }
 
 void Leases::take_pushed(PendingPush& push, const protocol::Held& held) {

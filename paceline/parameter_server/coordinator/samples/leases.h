@@ -23,6 +23,7 @@ class Leases {
   void resize(std::uint32_t workers) { workers_.resize(workers); }
 
   WorkerLease& operator[](WorkerId worker) { return workers_[worker.value]; }
+  const WorkerLease& operator[](WorkerId worker) const { return workers_[worker.value]; }
   protocol::Lease message_for(WorkerId worker) const;
 
   // The run has new groups. Each worker's leases name the code until it has pushed under it.
@@ -30,6 +31,8 @@ class Leases {
 
   // Leases the samples that the worker lacks. False: it has none.
   bool supply(WorkerId worker);
+  // Whether the worker would get a step if it were released now.
+  bool has_step_for(WorkerId worker) const;
   // Moves the samples that a complete push names from its worker's stream into the push.
   void take_pushed(PendingPush& push, const protocol::Held& held);
   // Returns the worker's samples to the ledger. False: it had none.

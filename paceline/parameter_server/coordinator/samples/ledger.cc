@@ -49,6 +49,34 @@ std::optional<Batch> Ledger::lease(WorkerId worker, std::uint64_t size, std::uin
   return batch;
 }
 
+std::vector<Batch> Ledger::free_between(std::uint64_t begin, std::uint64_t end) const {
+  std::vector<Batch> runs;
+  const auto add = [&](const Batch& free) {
+    const std::uint64_t first = std::max(begin, free.begin);
+    const std::uint64_t last = std::min(end, free.begin + free.count);
+    if (first >= last) return;
+    if (runs.empty() || runs.back().begin + runs.back().count < first) runs.push_back({first});
+    runs.back().count += last - first;
+    if (free.failed) runs.back().failed = free.failed;
+  };
+  for (const auto& [position, free] : returned_) add(free);
+  add({next_, samples_ - next_});
+  return runs;
+}
+
+Batch Ledger::lease(protocol::Range samples, std::uint64_t whole) {
+  const std::vector<Batch> free = free_between(samples.begin, samples.begin + samples.count);
+  const bool is_leased = !free.empty() && take_out(samples);
+  PACELINE_CHECK(is_leased, "only free samples are leased");
+  return {samples.begin, samples.count, whole, ++superstep_, free.front().failed};
+}
+
+void Ledger::skip(protocol::Range samples) {
+  end_lease(lease(samples, 0));
+  skipped_ += samples.count;
+  settle(samples.begin, samples.count);
+}
+
 void Ledger::put_back(const Batch& batch) {
   if (batch.count == 0) return;
   returned_.emplace(batch.begin, batch);
@@ -170,9 +198,9 @@ bool Ledger::take_out(protocol::Range range) {
     if (free_end <= at) return false;
     returned_.erase(found);
     returned_count_ -= free.count;
-    put_back({.begin = free.begin, .count = at - free.begin});
+    put_back({.begin = free.begin, .count = at - free.begin, .failed = free.failed});
     at = std::min(end, free_end);
-    put_back({.begin = at, .count = free_end - at});
+    put_back({.begin = at, .count = free_end - at, .failed = free.failed});
   }
   leased_ += range.count;
   return true;

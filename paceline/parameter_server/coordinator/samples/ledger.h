@@ -57,6 +57,12 @@ class Ledger {
   std::optional<Batch> lease(WorkerId worker, std::uint64_t size, std::uint64_t whole, bool others);
   // Returns the consecutive samples from which lease() would take. The count may be 0.
   Batch peek(WorkerId worker, bool others) const;
+  // Returns the longest runs of free samples within the range, in order. A run has the mark of any
+  // worker that has failed on some of it.
+  std::vector<Batch> free_between(std::uint64_t begin, std::uint64_t end) const;
+  // Leases these free samples, for a superstep of the planned size `whole`.
+  Batch lease(protocol::Range samples, std::uint64_t whole);
+  void skip(protocol::Range samples);  // No worker will train these free samples.
   std::uint64_t free_count() const { return samples_ - next_ + returned_count_; }
   bool has_free() const { return next_ < samples_ || !returned_.empty(); }
   bool has_returned() const { return !returned_.empty(); }

@@ -1,0 +1,52 @@
+#pragma once
+
+#include <algorithm>
+#include <cstdint>
+#include <string>
+
+#include "paceline/base/text.h"
+#include "paceline/parameter_server/coordinator/samples/part_planner.h"
+#include "paceline/sync/registry.h"
+#include "tests/sim/scenario.h"
+
+namespace paceline::sim {
+
+// Checks invariant 22 on the parameter server: the main script computes one part of each batch, in
+// order, and the other scripts lead it by a bounded number of batches. The check ends when the run
+// gets another main script.
+class MainLoopChecker {
+ public:
+  explicit MainLoopChecker(const TestScenario& scenario) : scenario_(scenario) {
+    const auto policy = sync::make_policy(scenario.policy);
+    const bool is_main_corrupt = scenario.bad_worker && scenario.bad_worker->worker == WorkerId{0};
+    is_checked_ = scenario.script && scenario.script->positions > 1 && !is_main_corrupt && policy &&
+                  ((*policy)->is_asynchronous() || (*policy)->applies_whole_supersteps());
+  }
+
+  void see_new_main() { is_checked_ = false; }
+
+  // Returns the broken invariant, or nothing.
+  std::string see_part(bool is_main, std::uint64_t position) {
+    if (!is_checked_) return {};
+    const ScriptOptions& script = *scenario_.script;
+    const std::uint64_t batch = position / script.positions;
+    if (!is_main) {
+      const std::uint64_t lead = parameter_server::PartPlanner::kMaxLead + script.reads_ahead;
+      if (batch <= steps_ + lead) return {};
+      return cat("invariant 22: a script leads the main one by ", batch - steps_, " batches");
+    }
+    if (batch > steps_) return cat("invariant 22: the main script skips step ", steps_);
+    // The main worker may have to give a second opinion on a corrupt gradient.
+    if (batch < steps_ && script.may_count && !scenario_.bad_worker)
+      return cat("invariant 22: the main script repeats step ", batch);
+    steps_ = std::max(steps_, batch + 1);
+    return {};
+  }
+
+ private:
+  const TestScenario& scenario_;
+  bool is_checked_ = false;
+  std::uint64_t steps_ = 0;  // Steps that the main script has begun.
+};
+
+}  // namespace paceline::sim
