@@ -35,7 +35,7 @@ class FakeServers:
     def __init__(self, positions, start):
         self.positions = list(positions)
         self.vector, self.offsets, self.pushes, self.differences = torch.ones(100), [], [], []
-        self.seconds = []
+        self.seconds, self.main_rates = [], (0, [])
         self.unchecked = {}
         self.worker = mock.Mock(
             spec=PolicyWorker,
@@ -50,6 +50,7 @@ class FakeServers:
             start=lambda: json.dumps(start),
             first_state=lambda: None,
             read=lambda *_: False,
+            await_rates=lambda _: (Answer.RETURN, *self.main_rates),
             await_optimizer=lambda *_: Answer.OVER,
             finish=lambda _: Answer.RETURN,
         )
@@ -336,7 +337,7 @@ def own_loop(monkeypatch, positions, factor, averages=lambda _: [], **options):
     model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10))
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, factor)
-    session = Session(Settings(policy="asp"))
+    session = Session(Settings(policy="asp", accept_difference="counter"))
     session.add(model, optimizer, scheduler)
     session.configure(**options)
     for average in averages(model):
@@ -360,7 +361,7 @@ def cosine(step, num_training_steps=14):
     ],
     ids=["skipped steps", "skipped last steps", "idle", "declared", "all steps"],
 )
-def test_a_skipped_step_makes_an_undeclared_loop_unchecked(monkeypatch, caplog, positions, is_declared, is_unchecked):
+def test_a_skipped_step_makes_an_undeclared_loop_unchecked(monkeypatch, positions, is_declared, is_unchecked):
     _, servers, loader, optimizer, scheduler = own_loop(
         monkeypatch, positions, cosine, depends_on_iteration_count=not is_declared
     )
@@ -369,7 +370,6 @@ def test_a_skipped_step_makes_an_undeclared_loop_unchecked(monkeypatch, caplog, 
         scheduler.step()
     assert [rates for rates, *_ in servers.pushes] == [[pytest.approx(cosine(step))] for step in positions[:-1]]
     assert ("own_count" in servers.unchecked) == is_unchecked
-    assert caplog.text.count("set the limit in epochs") == (0 if is_declared else 1)
 
 
 def with_floor(num_training_steps):
@@ -418,7 +418,7 @@ class CountingScript:
         model, self.loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10)) if has_loader else range(10)
         self.optimizer = torch.optim.SGD(model.parameters(), lr=1)
         self.scheduler = lr_scheduler.CosineAnnealingLR(self.optimizer, 14)
-        self.session = Session(Settings(policy="asp", max_steps=max_steps))
+        self.session = Session(Settings(policy="asp", max_steps=max_steps, accept_difference="counter"))
         self.session.add(model, self.optimizer, self.scheduler)
         self.session.configure(**options)
         LoaderLoop(self.session, self.loader, 1) if has_loader else OwnDataLoop(self.session, 1)
@@ -495,22 +495,75 @@ def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, upd
     assert average.n_averaged == count and ("averaged_weights" in servers.unchecked) == (count == 2)
 
 
-def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monkeypatch):
-    """This worker gets both halves of each batch."""
-    servers = FakeServers(range(100), {"step": 0, "epoch": 0})
+def halves(monkeypatch, positions, batch_size=2, is_declared=False, **settings):
+    """An own loop has 20 batches. With two samples in each, position 2k is the first half of batch k."""
+    servers = FakeServers(positions, {"step": 0, "epoch": 0})
     monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
-    model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(20), 2)
+    model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(20 * batch_size), batch_size)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
-    session = Session(Settings(policy="asp"))
-    session.add(model, optimizer, lr_scheduler.CosineAnnealingLR(optimizer, 14))
+    session = Session(Settings(**{"policy": "asp"} | settings))
+    session.add(model, optimizer)
+    session.configure(depends_on_iteration_count=not is_declared)
     LoaderLoop(session, loader, 1)
-    for count, _ in enumerate(loader, 1):
+    return session, servers, loader, optimizer
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"batch_size": 1},
+        {"split_batches": "off"},
+        {"policy": "bsp", "batch_size": 1},
+        {"policy": "backup:1"},
+        {"policy": "k_sync:1"},
+        {"policy": "bsp", "code": "frc:s=1"},
+    ],
+    ids=str,
+)
+def test_a_loop_that_may_count_is_refused_where_the_main_worker_misses_steps(monkeypatch, options):
+    _, servers, loader, _ = halves(monkeypatch, [0], **options)
+    with pytest.raises(InvalidArgument, match="depends_on_iteration_count=False.*--accept-difference counter"):
+        next(iter(loader))
+    servers.worker.join.assert_not_called()
+    for way_out in ({"is_declared": True}, {"accept_difference": "counter"}):
+        _, servers, loader, _ = halves(monkeypatch, [0], **options, **way_out)
+        next(iter(loader))
+        servers.worker.join.assert_called_once()
+
+
+@pytest.mark.parametrize("rank", [0, 1])
+def test_a_loop_with_a_part_of_each_batch_trains_past_its_schedule_without_a_doubt(monkeypatch, caplog, rank):
+    """The other worker leaves out batches 5 and 6."""
+    steps = [step for step in range(21) if not rank or step not in (5, 6)]
+    session, servers, loader, optimizer = halves(monkeypatch, [2 * step + rank for step in steps], rank=rank)
+    session.add(scheduler := lr_scheduler.CosineAnnealingLR(optimizer, 14))
+    for _ in loader:
         optimizer.step()
-        if count == 6:
-            break
-    assert json.loads(servers.worker.join.call_args.args[0])["start"]["may_count"]
-    assert "after 6 iterations, but the run has made only 3 steps" in servers.unchecked["early_stop"]
+        scheduler.step()
+    assert len(servers.pushes) == len(steps) - 1 and session.progress.updates == 20
+    assert not servers.unchecked and not caplog.text
+
+
+def test_a_worker_whose_counter_lags_takes_the_main_scripts_rate(monkeypatch):
+    """Both loops set the rate to their count. The main script is a step behind this one, which misses 3 and 4."""
+    steps = [0, 1, 2, 5, 6, 7, 20]
+    _, servers, loader, optimizer = halves(monkeypatch, [2 * step + 1 for step in steps], rank=1)
+    for count, _ in enumerate(loader):
+        servers.main_rates = (steps[count] - 1, [steps[count] - 1]) if count else (0, [])
+        optimizer.param_groups[0]["lr"] = count
+        optimizer.step()
+    assert [rate for (rate,), *_ in servers.pushes] == [0, 1, 2, 3, 5, 6]
+    assert optimizer.param_groups[0]["lr"] == 5 and not servers.worker.share_rates.called
+
+
+def test_a_worker_that_has_missed_steps_may_pass_the_end_of_a_cycle(monkeypatch):
+    session, servers, loader, optimizer = halves(monkeypatch, [1, 3, 9, 11, 13, 41], rank=1)
+    session.add(scheduler := lr_scheduler.OneCycleLR(optimizer, 1, total_steps=5))
+    for _ in loader:
+        optimizer.step()
+        scheduler.step()
+    assert len(servers.pushes) == 5 and scheduler.last_epoch == 5
 
 
 @pytest.mark.parametrize("answers, steps", [([Answer.STATE], 1), ([Answer.STATE, Answer.WAIT], 0)])

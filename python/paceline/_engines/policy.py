@@ -27,6 +27,7 @@ from paceline._base import advice, process, saving, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
 from paceline._data.order import Order
+from paceline._engines.main_loop import MainRates, check_counter
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
@@ -141,8 +142,8 @@ class _Update:
 class PolicyBackend:
     """Joins the run when it is made. It is a `ServerBackend`.
 
-    The worker pushes the gradient of each part, and the servers apply it. A fast worker may get several parts of one
-    step, and then only the first one moves its schedulers. Under a gradient code, several workers compute a part with
+    The worker pushes the gradient of each part, and the servers apply it. After a fault, a worker may get several parts of
+    one step, and then only the first one moves its schedulers. Under a gradient code, several workers compute a part with
     the same random numbers. With partitioned data, a part is what the step has in some partitions.
 
     Raises
@@ -181,6 +182,8 @@ class PolicyBackend:
         self._has_unreported_end = False
         self._is_over = False
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
+        if enrollment.auditing.may_count:
+            check_counter(settings, has_whole_batches=self._step_positions == 1)
         self._own_weights = replica.model.sample(2)
         self._last_step = replica.progress.run_start + enrollment.last_step if enrollment.last_step else 0
         self._worker = self._join(settings)
@@ -195,6 +198,8 @@ class PolicyBackend:
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
         self._main = MainScript(self._worker, settings, replica, report_difference) if self._has_groups else None
+        may_lead_main = self._step_positions > 1 and not self._has_groups and settings.policy != "bsp"
+        self._main_rates = MainRates(self._worker, settings) if may_lead_main else None
         if text := self._servers.substitution:
             report_difference("optimizer", text)
         model, sparse = replica.model, replica.model.sparse_weights()
@@ -492,6 +497,8 @@ class PolicyBackend:
         push, update = self._push, self._update
         options = cast("list[GroupOptions]", self._replica.step_groups)
         if update.taken:
+            if self._main_rates:
+                options = self._main_rates.for_push(self._part(*self._batch).step, options)
             for optimizer in self._replica.optimizers:
                 if optimizer not in update.taken:
                     push.leave_out(self._servers.tensors_of(optimizer))

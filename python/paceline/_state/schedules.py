@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import warnings
 from collections.abc import Callable
 from typing import Any, Protocol, cast
@@ -51,6 +52,7 @@ class Schedule:
         self._updates = 0  # This worker's optimizer steps since the last call.
         self._missed = 0  # Steps of other workers that the scheduler has not made.
         self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
+        self._has_skipped = False  # Whether other workers have ever made a step without this one.
         self._follows_dummy = False
         self._is_checked = False
         # Whether the state comes from a worker that has given it the metric of the present step already.
@@ -113,7 +115,7 @@ class Schedule:
         """
         self._missed += count
         if count:
-            self._has_metric = False
+            self._has_metric, self._has_skipped = False, True
         if self._interval == "step" and not self._updates:
             self._repeat(self._missed)
             self._missed = 0
@@ -206,18 +208,22 @@ class Schedule:
         self._updates = 0
         self._calls += 1
         self._before_step([*args, *kwargs.values()])
-        result = self._step(self.scheduler, *args, **kwargs)
+        # A loop that has missed steps passes the schedule's end before its own count stops it.
+        is_past_end = self._has_skipped and self._steps_left() <= 0
+        result = None if is_past_end else self._step(self.scheduler, *args, **kwargs)
         self.skip_steps(0)
         return result
+
+    def _steps_left(self) -> int:
+        """OneCycleLR raises an error beyond its `total_steps`."""
+        total: int | None = getattr(self.scheduler, "total_steps", None)
+        return sys.maxsize if total is None else total - getattr(self.scheduler, "last_epoch", 0)
 
     def _repeat(self, count: int) -> None:
         if count <= 0 or not self.is_repeatable:
             return
-        # OneCycleLR raises an error beyond it.
-        if (total := getattr(self.scheduler, "total_steps", None)) is not None:
-            count = min(count, total - getattr(self.scheduler, "last_epoch", 0))
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "Detected call")  # Other workers have called optimizer.step().
-            for _ in range(count):
+            for _ in range(min(count, self._steps_left())):
                 self._step(self.scheduler)
                 self._calls += 1

@@ -115,7 +115,8 @@ class Setup:
     def ends_with_schedule(self) -> bool:
         """Whether the script may stop by a count of its own, although its loop runs only some of the steps."""
         may_count = self.has_own_loop and self.depends_on_iteration_count
-        return may_count and bool(self.settings.policy) and not self.settings.max_steps
+        is_accepted = "counter" in self.settings.accepted_topics
+        return may_count and is_accepted and bool(self.settings.policy) and not self.settings.max_steps
 
     @property
     def must_slice(self) -> bool:

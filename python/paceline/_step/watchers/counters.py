@@ -36,19 +36,6 @@ def _fix() -> str:
     )
 
 
-def _policy_warning(setup: Setup) -> str:
-    """With speeds 1 and 1/2, the faster worker's `step += 1` is at 100 when the run has made 150 steps."""
-    ways = ["set the limit in epochs", "count with paceline.steps()"]
-    if setup.partitioned is None and (accumulation := advice.shared_accumulation()):
-        ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
-    return (
-        f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may "
-        "differ from the run's steps. Files then get other numbers. A limit in steps can end early, or late if the "
-        f"scheduler states no end and the run has no --max-steps. To avoid that, {', or '.join(ways)}. "
-        f"If the loop depends on no counter, {advice.declaration()}"
-    )
-
-
 class CounterWatch(Watcher):
     """Reports how a wrong number of iterations affects the run's verdict.
 
@@ -72,8 +59,6 @@ class CounterWatch(Watcher):
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._report_count = functools.cache(functools.partial(backend.report, Effect.UNCHECKED, "own_count"))
-        self._backend = backend
-        self._own_count = replica.progress.step  # The first step, plus this worker's parts since.
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
         earlier_tracker = earlier._tracker if earlier else None
         self._tracker: MismatchTracker = MismatchTracker(setup, cursor, replica.progress.step, earlier_tracker)
@@ -83,8 +68,6 @@ class CounterWatch(Watcher):
         if setup.settings.exact and self._may_count:
             text = "the run waits for late workers, because it has --exact, and the loop may keep a count of its own"
             self._report(Effect.WAITS, "own_count", f"{text}. {_fix()}")
-        if setup.settings.policy and self._may_count and setup.settings.is_main_now:
-            backend.report(Effect.NOTE, "own_count", _policy_warning(setup))
 
     @property
     def steps_made(self) -> int:
@@ -104,7 +87,6 @@ class CounterWatch(Watcher):
 
     def begin_window(self, step: Step) -> None:
         self._step = step
-        self._own_count += step.window.trains
         self._dependencies.begin_window()
         self._private.begin_window(self._dependencies.weights)
 
@@ -155,7 +137,6 @@ class CounterWatch(Watcher):
             self._check_private_state(cause)
 
     def break_loop(self, step: Step) -> None:
-        self._check_early_stop(step.window.step + step.window.counts)
         if step.is_aborted:
             text = "the script has left its loop in a step that the run had to repeat"
             # A worker's only micro-batch ends its window. Alone, the script may have left before that step's update.
@@ -173,19 +154,6 @@ class CounterWatch(Watcher):
             self._report_dependencies()
 
     # ---- private ----
-
-    def _check_early_stop(self, steps: int) -> None:
-        """Under a policy, a fast worker gets several parts of some batches. Its count then runs ahead of the run."""
-        settings = self._setup.settings
-        is_early = self._own_count > steps and not 0 < self._cursor.last_step <= steps
-        if settings.policy and settings.is_main_now and self._may_count and is_early:
-            text = (
-                f"the script has left its loop after {self._own_count} iterations, but the run has made only {steps} "
-                "steps. If the loop has stopped by its own count, it has stopped early: count with paceline.steps(), "
-                "or add --split-batches off"
-            )
-            for effect in (Effect.NOTE, Effect.UNCHECKED):
-                self._backend.report(effect, "early_stop", text)
 
     def _leave_dummy_window(self) -> None:
         """The script has been idle for an epoch, and now leaves its loop.
@@ -205,8 +173,10 @@ class CounterWatch(Watcher):
         mismatch = self._tracker.first
         if not (mismatch and self._may_count):
             return
-        text = f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}"
         settings = self._setup.settings
+        if settings.policy not in ("", "bsp") and not settings.is_main_now:  # It gets the main script's rates.
+            return
+        text = f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}"
         # Under --exact, the workers can only slice each micro-batch.
         can_slice = self._setup.checked_batch > 0
         if mismatch is Mismatch.MICRO_BATCHES and can_slice and not (settings.policy or settings.merge):

@@ -1,0 +1,62 @@
+"""What a script's own loop can rely on under a policy (ADR 36).
+
+The main worker computes one part of each batch, so its loop counts the run's steps. The other loops leave some out.
+"""
+
+from __future__ import annotations
+
+import math
+
+from paceline._base import advice
+from paceline._base.environment import Settings
+from paceline._engines.server_optimizer import GroupOptions
+from paceline._worker import PolicyWorker
+from paceline.errors import InvalidArgument
+
+_CANCELLING_POLICIES = ("backup", "k_sync")
+_REMEMBERED_STEPS = 256  # More than a worker can lead the main one by.
+
+
+def check_counter(settings: Settings, has_whole_batches: bool) -> None:
+    """Raises InvalidArgument if the main worker cannot run each step of a loop that may count its steps."""
+    if "counter" in settings.accepted_topics:
+        return
+    if has_whole_batches:
+        cause = f"under {advice.SERVER_OPTION} each worker trains whole batches of this script"
+    elif settings.code or settings.policy.startswith(_CANCELLING_POLICIES):
+        cause = f"{'--code' if settings.code else f'--sync {settings.policy}'} goes on without slow workers"
+    else:
+        return
+    raise InvalidArgument(
+        f"{cause}, so the loop's own step counter, and any schedule or save that follows it, would be wrong",
+        f"if the loop depends on no counter, {advice.declaration()}, and otherwise add --accept-difference counter "
+        "to train anyway",
+    )
+
+
+class MainRates:
+    """Gives the pushes of all workers the learning rates of the main script.
+
+    Another script may compute its rates from a counter that has missed steps. It is usually a step ahead, so it gets
+    the main script's newest rates. While both agree about the steps that both have made, it keeps its own.
+    """
+
+    def __init__(self, worker: PolicyWorker, settings: Settings) -> None:
+        self._worker, self._settings = worker, settings
+        self._own: dict[int, list[float]] = {}  # This script's rates in its last steps.
+        self._agrees = False
+
+    def for_push(self, step: int, groups: list[GroupOptions]) -> list[GroupOptions]:
+        rates = [float(group["lr"]) for group in groups]
+        if self._settings.is_main_now:
+            self._worker.share_rates(step, rates)
+            return groups
+        self._own.setdefault(step, rates)
+        if len(self._own) > _REMEMBERED_STEPS:
+            del self._own[next(iter(self._own))]
+        _, main_step, main_rates = self._worker.await_rates(0)
+        if len(main_rates) != len(rates):  # The main script has made no step yet.
+            return groups
+        if own := self._own.get(main_step):
+            self._agrees = all(map(math.isclose, own, main_rates))
+        return groups if self._agrees else [{**group, "lr": rate} for group, rate in zip(groups, main_rates)]
