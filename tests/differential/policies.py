@@ -55,6 +55,8 @@ def run_alone(case, folder, variables):
 def run_shared(case, folder, variables):
     runner.write_script(case.script(), folder)
     options = ["--sync", case.policy, "--set", f"sync.split_batches={'on' if case.is_exact else 'off'}"]
+    if case.loop == "accelerate" and not case.is_exact:
+        options += ["--accept-difference", "counter"]
     commands = [options, ["--resume", "latest"] if case.loop == "declared" else options]
     codes = []
     for number, words in enumerate(commands):

@@ -154,7 +154,7 @@ import torch, paceline
 model = torch.nn.Linear(4, 4)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
 loader = torch.utils.data.DataLoader(torch.randn(40, 4))
-paceline.prepare(model, optimizer, loader)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in range(2):
     for inputs in loader:
         optimizer.zero_grad()
@@ -237,7 +237,7 @@ torch.manual_seed(0)
 loader = torch.utils.data.DataLoader(torch.randn(400, 64), batch_size=8)
 model = torch.nn.Linear(64, 64)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
-paceline.prepare(model, optimizer, loader)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for inputs in loader:
     optimizer.zero_grad()
     torch.nn.functional.mse_loss(model(inputs), inputs).backward()

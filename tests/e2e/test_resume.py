@@ -152,7 +152,7 @@ optimizer.step()
 @pytest.mark.parametrize("engine", [[], ["--sync", "bsp"]], ids=["lockstep", "policy"])
 def test_a_checkpoint_without_a_format_number_is_refused_before_a_run_begins(tmp_path, engine):
     (tmp_path / "train.py").write_text(ONE_STEP)
-    first = run_script("train.py", options=["-np", 1, *engine], cwd=tmp_path)
+    first = run_script("train.py", options=["-np", 1, "--accept-difference=counter", *engine], cwd=tmp_path)
     assert first.returncode == 0, first.stderr
     path = tmp_path / "runs/latest/checkpoints/final.json"
     manifest = {key: value for key, value in json.loads(path.read_text()).items() if key not in ("format", "sha256")}

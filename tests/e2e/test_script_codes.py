@@ -91,7 +91,7 @@ model = torch.nn.Linear(100, 200)
 # The sketches fail again after 100 steps.
 loader = torch.utils.data.DataLoader(torch.randn(12 * 120, 100), batch_size=12)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-paceline.prepare(model, optimizer, loader)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for inputs in loader:
     optimizer.zero_grad()
     with torch.autocast("cpu"):

@@ -129,7 +129,7 @@ def test_a_worker_that_is_told_to_leave_pushes_its_steps_first(tmp_path):
     # The worker may leave inside step(), after its push. Its script then does not note that batch.
     assert len(trained[1]) == len(set(trained[1])) >= 960 - 8, "no batch is trained again"
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert (summary["failures"], sum(summary["steps"]), summary["pushes"]["applied"]) == ([], 360, 360)
+    assert (summary["failures"], summary["steps"][0], summary["pushes"]["applied"]) == ([], 360, sum(summary["steps"]))
 
 
 COUNTING = """
@@ -139,7 +139,7 @@ samples = 600
 loader = torch.utils.data.DataLoader(range(samples), num_workers=int(sys.argv[1]), shuffle=True)
 model = torch.nn.Embedding(samples, 1, _weight=torch.zeros(samples, 1))  # parameter i counts sample i
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for number, rows in enumerate(loader):
     def closure():
         optimizer.zero_grad()
@@ -218,7 +218,7 @@ import sys, torch, paceline
 loader = torch.utils.data.DataLoader(range(600))
 model = torch.nn.Embedding(600, 1, _weight=torch.zeros(600, 1))  # parameter i counts sample i
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 batches = iter(loader)
 for _ in range(70):
     rows = next(batches)
@@ -264,7 +264,7 @@ lived = pathlib.Path(sys.argv[1]) / f"lived-{paceline.rank()}"
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.1)
 loader = torch.utils.data.DataLoader(torch.randn(80, 4), num_workers=paceline.rank())
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in range(1000):
     before, losses = model.weight.clone(), []
     for batch in loader:
@@ -500,7 +500,7 @@ def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypat
     exec(CURVE, {})
     expected = list(map(float, capsys.readouterr().out.split()))
     (tmp_path / "train.py").write_text(CURVE)
-    options = ["-np", 2, "--sync", "bsp", "--set", f"cluster.servers={servers}"]
+    options = ["-np", 2, "--sync", "bsp", "--accept-difference", "counter", "--set", f"cluster.servers={servers}"]
     done = run_script(tmp_path / "train.py", *optimizer, 2, options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert list(map(float, done.stdout.split())) == pytest.approx(expected, abs=1e-4)
@@ -519,7 +519,7 @@ model.register_buffer("mask", torch.tensor([0, -torch.inf]))
 optimizer = torch.optim.SGD(model.parameters(), lr=1, fused=True)
 scaler = torch.amp.GradScaler("cpu")
 loader = torch.utils.data.DataLoader(range(40))
-paceline.prepare(model, optimizer, loader)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 with open(f"seen-{paceline.rank()}", "w", buffering=1) as seen:
     for epoch in range(2):
         for rows in loader:
@@ -595,7 +595,8 @@ import contextlib, json, os, pathlib, signal, torch, paceline
 
 model = torch.nn.Embedding(300, 4000, _weight=torch.zeros(300, 4000))  # row i counts sample i
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
-model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(range(300)))
+loader = torch.utils.data.DataLoader(range(300))
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 victims = [("server", 0), ("coordinator", 0), ("worker", 1)] * paceline.is_main()
 for number, rows in enumerate(loader):
     optimizer.zero_grad()

@@ -37,7 +37,14 @@ for epoch in paceline.epochs(3):
 """
 BACK_ENDS = {
     "lockstep": ["--split-batches", "on", *FORCE_SHARING],
-    "policy": ["--sync", "asp", "--split-batches", "off", "--set", "optimizer.lr_scale=per_update"],
+    "policy": [
+        "--sync",
+        "asp",
+        "--split-batches=off",
+        "--accept-difference=counter",
+        "--set",
+        "optimizer.lr_scale=per_update",
+    ],
 }
 
 

@@ -95,11 +95,14 @@ for epoch in range(5):
             optimizer.zero_grad()
 accelerator.print(scheduler.scheduler.last_epoch, optimizer.state_dict()["state"][1]["step"].item())
 """
+WHOLE_BATCHES = ["-np", 2, "--sync", "ssp:0", "--accept-difference", "counter"]
 
 
-def test_under_a_policy_an_undeclared_loop_is_unchecked(tmp_path):
+def test_with_whole_batches_an_undeclared_loop_is_refused_or_unchecked(tmp_path):
     (script := tmp_path / "train.py").write_text(UNDECLARED)
-    done = run_script(script, options=["-np", 2, "--sync", "ssp:0"], cwd=tmp_path)
+    refused = run_script(script, options=WHOLE_BATCHES[:-2], cwd=tmp_path)
+    assert refused.returncode == 4 and "add --accept-difference counter" in refused.stderr, refused.stderr
+    done = run_script(script, options=WHOLE_BATCHES, cwd=tmp_path)
     assert "which shifts any count that the loop keeps" in done.stderr
     # The fetched moments may have a step more than the weights.
     assert list(map(float, done.stdout.split())) == [30, pytest.approx(30, abs=2)], done.stderr
@@ -132,6 +135,6 @@ accelerator.print(scheduler.scheduler.last_epoch, optimizer.state_dict()["state"
 
 def test_under_a_policy_a_loop_with_its_own_count_ends_with_its_schedule(tmp_path):
     (script := tmp_path / "train.py").write_text(COUNTING)
-    done = run_script(script, options=["-np", 2, "--sync", "ssp:0"], cwd=tmp_path)
+    done = run_script(script, options=WHOLE_BATCHES, cwd=tmp_path)
     assert "the learning-rate schedule has ended at step 20" in done.stderr
     assert list(map(float, done.stdout.split())) == [20, pytest.approx(20)], done.stderr

@@ -142,9 +142,9 @@ class _Update:
 class PolicyBackend:
     """Joins the run when it is made. It is a `ServerBackend`.
 
-    The worker pushes the gradient of each part, and the servers apply it. After a fault, a worker may get several parts of
-    one step, and then only the first one moves its schedulers. Under a gradient code, several workers compute a part with
-    the same random numbers. With partitioned data, a part is what the step has in some partitions.
+    The worker pushes the gradient of each part, and the servers apply it. After a fault, a worker may get several
+    parts of one step, and then only the first one moves its schedulers. Under a gradient code, several workers compute
+    a part with the same random numbers. With partitioned data, a part is what the step has in some partitions.
 
     Raises
     ------

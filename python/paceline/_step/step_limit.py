@@ -1,7 +1,7 @@
 """Ends a script's own loop at `--max-steps`, or under `--accept-difference counter` with its schedule.
 
-With whole batches, each worker's loop runs only that worker's batches. With two equal workers, `step += 1` is at 75 when
-the run has made 150 steps. A loop that stops at 150 would make 300 steps, and its cosine would rise again.
+With whole batches, each worker's loop runs only that worker's batches. With two equal workers, `step += 1` is at 75
+when the run has made 150 steps. A loop that stops at 150 would make 300 steps, and its cosine would rise again.
 
 Paceline cannot see that counter. So the run ends the loop when the schedule ends. But a script may also run past the
 end on purpose, for further epochs. If it begins another loop, it gets dummies until any counter has passed the
