@@ -93,7 +93,7 @@ void ShardOptimizer::move(std::size_t first, std::span<float> parameters,
     const std::size_t count = std::min(parameters.size(), part->end - first);
     if (part->has_gradient) {
       part->optimizer->move(first - part->begin, parameters.first(count), clip(mean.first(count)));
-    } else if (part->kind == TensorKind::Buffer) {
+    } else if (part->kind == TensorKind::Buffer && share_ > 0) {
       for (std::size_t i = 0; i < count; ++i) parameters[i] -= share_ * mean[i];
     }
     parameters = parameters.subspan(count);

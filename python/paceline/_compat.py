@@ -108,6 +108,11 @@ def count_writes(tensors: Iterable[torch.Tensor]) -> int:
     return sum([tensor._version for tensor in tensors])
 
 
+def write_counts(tensors: Iterable[torch.Tensor]) -> list[int]:
+    """Returns the terms of `count_writes`."""
+    return [tensor._version for tensor in tensors]
+
+
 def after_backward(callback: Callable[[], None]) -> None:
     """Calls back when the running backward pass ends. Call it from a hook of that pass.
 
@@ -259,6 +264,11 @@ def result_types(node: Node) -> list[torch.dtype]:
     return [result.dtype for result in getattr(node, "_input_metadata", ())]
 
 
+def scales_by_frequency(node: Node) -> bool:
+    """Says whether a node of an autograd graph is a lookup with `scale_grad_by_freq`."""
+    return bool(getattr(node, "_saved_scale_grad_by_freq", False))
+
+
 def is_in_compiled_function() -> bool:
     """Says whether the caller would be compiled outside `without_compiling`.
 
@@ -281,22 +291,68 @@ def watch_cross_entropy(callback: Callable[..., None]) -> None:
     def wrap(original: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
         def call(*args: object, **kwargs: object) -> torch.Tensor:
             loss = original(*args, **kwargs)
-            if (
-                torch.compiler.is_compiling()
-                or type(loss) is not torch.Tensor
-                or torch._C._are_functorch_transforms_active()
-            ):
-                return loss
-            if torch.is_grad_enabled() and len(args) >= 5 and args[3] == torch.nn._reduction.get_enum("mean"):
+            if _is_recorded(loss) and len(args) >= 5 and args[3] == torch.nn._reduction.get_enum("mean"):
                 callback(loss, *args[:3], args[4])
             return loss
 
         return call
 
     for name in ("cross_entropy_loss", "nll_loss_nd"):
-        _patches.LOSSES.replace(torch._C._nn, name, wrapper := wrap(getattr(torch._C._nn, name)))
-        if hasattr(torch.jit, "script"):  # PyTorch 2.16 has removed TorchScript's compiler.
-            torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
+        _replace_operator(_patches.LOSSES, torch._C._nn, name, wrap(getattr(torch._C._nn, name)))
+
+
+def watch_summed_losses(callback: Callable[[torch.Tensor, torch.Tensor], None]) -> None:
+    """Calls back with the result and the first input of each loss with `reduction="sum"` that autograd records.
+
+    It has the limits of `watch_cross_entropy`.
+    """
+    summed = torch.nn._reduction.get_enum("sum")
+
+    def wrap(original: Callable[..., torch.Tensor], position: int) -> Callable[..., torch.Tensor]:
+        def call(*args: Any, **kwargs: object) -> torch.Tensor:
+            loss = original(*args, **kwargs)
+            if _is_recorded(loss) and len(args) > position and args[position] == summed and loss.grad_fn:
+                callback(loss, args[0])
+            return loss
+
+        return call
+
+    for name in _patches.SUMMED_LOSSES.names.split():
+        operator = getattr(torch.ops.aten, name)
+        arguments = [argument.name for argument in getattr(operator, operator.overloads()[0])._schema.arguments]
+        owner = torch._C._nn if hasattr(torch._C._nn, name) else torch
+        _replace_operator(
+            _patches.SUMMED_LOSSES, owner, name, wrap(getattr(owner, name), arguments.index("reduction"))
+        )
+
+
+def _is_recorded(loss: object) -> bool:
+    if torch.compiler.is_compiling() or type(loss) is not torch.Tensor:
+        return False
+    return torch.is_grad_enabled() and not torch._C._are_functorch_transforms_active()
+
+
+def _replace_operator(patch: _patches.Patch, owner: object, name: str, wrapper: Callable[..., object]) -> None:
+    patch.replace(owner, name, wrapper)
+    if hasattr(torch.jit, "script"):  # PyTorch 2.16 has removed TorchScript's compiler.
+        torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
+
+
+def constant_operand(node: Any) -> float | None:
+    """Returns the number by which a node of an autograd graph multiplies or divides, or None if it does not.
+
+    It waits for the device.
+    """
+    if not node.name().startswith(("MulBackward", "DivBackward")):
+        return None
+    has_gradients = [source is not None for source, _ in node.next_functions]
+    if has_gradients in ([True], [True, False]):
+        operand = node._saved_other
+    elif has_gradients == [False, True] and node.name().startswith("Mul"):
+        operand = node._saved_self
+    else:
+        return None
+    return float(operand) if torch.as_tensor(operand).numel() == 1 else None
 
 
 def forward_hooks(model: torch.nn.Module) -> list[Callable[..., object]]:
@@ -358,6 +414,18 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., object]) 
     # Otherwise a scheduler warns if other workers have made the first steps.
     optimizer._opt_called = True  # type: ignore[attr-defined]
     _patches.OPTIMIZER.replace(optimizer, "step", types.MethodType(step, optimizer))
+
+
+def step_pre_hooks(optimizer: torch.optim.Optimizer) -> list[Callable[..., Any]]:
+    """Returns the hooks that `optimizer.step` runs first, in their order."""
+    shared = sys.modules["torch.optim.optimizer"]._global_optimizer_pre_hooks
+    return [*shared.values(), *optimizer._optimizer_step_pre_hooks.values()]
+
+
+def step_post_hooks(optimizer: torch.optim.Optimizer) -> list[Callable[..., object]]:
+    """Returns the hooks that `optimizer.step` runs last, in their order."""
+    shared = sys.modules["torch.optim.optimizer"]._global_optimizer_post_hooks
+    return [*optimizer._optimizer_step_post_hooks.values(), *shared.values()]
 
 
 def with_sampler(loader: DataLoader[T], sampler: Iterable[object], **options: object) -> DataLoader[T]:

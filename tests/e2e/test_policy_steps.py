@@ -68,6 +68,35 @@ def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(
     assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
+OBSERVED = """
+import torch, paceline
+
+torch.manual_seed(0)
+model = torch.nn.Linear(4, 4)
+start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
+model.register_buffer("lowest", torch.tensor(torch.inf))
+model.register_buffer("steps", torch.tensor(0.0))
+optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+loader = torch.utils.data.DataLoader(torch.randn(64, 4), batch_size=8)
+hooked = []
+optimizer.register_step_post_hook(lambda *_: hooked.append(model.bias.tolist()))
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+for inputs in loader:
+    model.lowest.clamp_(max=1 - paceline.rank())
+    model.steps += 1
+    optimizer.zero_grad()
+    torch.nn.functional.mse_loss(model(inputs), inputs, reduction="sum").backward()
+    optimizer.step()
+assert len(hooked) == 8 and hooked[-1] == model.bias.tolist() or not paceline.is_main()
+"""
+
+
+def test_bsp_follows_step_hooks_a_summed_loss_and_the_buffers_of_the_main_worker(tmp_path):
+    *_, weights = run(tmp_path, OBSERVED, "-n", 2, engine=["--sync", "bsp"])
+    assert error_of(weights, tmp_path) < 1e-4
+    assert (weights["lowest"], weights["steps"]) == (1, 8)
+
+
 SCHEDULED = """
 import torch, paceline
 

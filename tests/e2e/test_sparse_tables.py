@@ -179,7 +179,7 @@ def test_a_checkpoint_reveals_a_change_of_a_row_that_no_batch_touches(tmp_path):
 def test_lockstep_says_once_that_it_sends_tables_whole(tmp_path):
     done = run(tmp_path, script(job("two")))
     assert done.returncode == 0, done.stderr
-    assert done.stderr.count("lockstep sends sparse tables whole in each step. Use --sync bsp") == 1
+    assert done.stderr.count("lockstep sends sparse tables whole in each step") == 1
 
 
 def test_partitioned_data_gives_the_steps_of_one_machine(tmp_path):

@@ -97,7 +97,7 @@ class FakeRun:
         self.exact, self.calibrations, self.calibrated = exact, calibrations, []
         self.background_audit, self.audit, self.rule, self.sketches = background_audit, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
-        self.findings, self.flags, self.suits_servers = {}, {}, True
+        self.findings, self.flags, self.suits_servers, self.suits_merges = {}, {}, True, True
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
         self.inboxes = collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
@@ -310,6 +310,8 @@ class FakeBackend:
             self.run.rule = self.run.rule._replace(min_part=max(number, self.run.rule.min_part))
         elif effect is Effect.NO_SERVERS:
             self.run.suits_servers = False
+        elif effect is Effect.NO_MERGES:
+            self.run.suits_merges = False
         elif effect is not Effect.SLICED:
             self.run.findings.setdefault((effect, kind), text)
 

@@ -371,7 +371,7 @@ def test_the_stash_notices_a_forward_pass_that_changes_weights():
         with stash.in_forward_passes(len(X)):
             model(X)
             model.weight.data = model.weight.data.renorm(2, 0, limit)
-        assert stash.has_caught_write == is_changed
+        assert stash.written == ({model.weight} if is_changed else set())
 
 
 def test_outside_its_passes_an_auditor_sees_the_true_weights():

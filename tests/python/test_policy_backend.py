@@ -19,6 +19,7 @@ from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._state.schedule_end import stated_end
+from paceline._state.state import load_optimizer
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
 from paceline._worker import Answer, PolicyWorker
@@ -203,9 +204,8 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 3))
     model.register_buffer("mask", torch.tensor([0, -torch.inf]))
     groups = [{"params": model[::2].parameters()}, {"params": model[1].parameters(), "lr": 0.25}]
-    session, servers = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5))
+    session, servers = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5), rank=0)
     session.begin_iteration(session.next_window().iterations[0])
-    session.backend._push.note_buffers()
     flat, early = session.replica.model, []
     model[0].weight.register_hook(lambda _: early.extend(servers.offsets))
     for _ in range(1 + (change == "again")):
@@ -216,11 +216,7 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     model[2].bias.grad.data *= {"negate": -1, "overflow": torch.inf}.get(change, 1)  # No version counter sees this.
     optimizer.step()
     expected = {name: parameter.grad for name, parameter in model.named_parameters()}
-    expected |= {
-        "mask": torch.zeros(2),
-        "1.running_mean": -model[1].running_mean,
-        "1.running_var": 1 - model[1].running_var,
-    }
+    expected |= {"mask": model.mask, "1.running_mean": model[1].running_mean, "1.running_var": model[1].running_var}
     torch.testing.assert_close(dict(zip(flat.names, flat.view(servers.vector).views)), expected)
     assert (servers.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
     assert servers.pushes == [([] if change == "overflow" else [0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
@@ -254,12 +250,23 @@ def test_the_servers_clip_whichever_name_the_script_uses(monkeypatch, clip, limi
         (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
         (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
         (lambda model: [torch.optim.Adam(model.parameters()) for _ in range(2)], "weight has two"),
+        (lambda model: [torch.optim.SGD([*model.parameters(), model.bias])], "lists bias twice"),
     ],
 )
 def test_what_the_servers_cannot_apply_is_refused(make, sentence):
     model = torch.nn.Linear(1, 1)
     with pytest.raises(InvalidArgument, match=f"{sentence}.*leave out --sync"):
         ServerOptimizer(FlatModel([model]), make(model))
+
+
+@pytest.mark.parametrize("kind", [torch.optim.Adam, torch.optim.AdamW])
+def test_each_group_chooses_its_kind_of_weight_decay_also_after_a_restore(kind):
+    model = torch.nn.Linear(1, 1)
+    groups = [{"params": [model.weight], "decoupled_weight_decay": False}]
+    optimizer = kind([*groups, {"params": [model.bias], "decoupled_weight_decay": True}])
+    servers = ServerOptimizer(FlatModel([model]), [optimizer])
+    load_optimizer(optimizer, optimizer.state_dict())
+    assert [group["name"] for group in servers.hyperparameters()] == ["adam", "adamw"]
 
 
 def test_a_momentum_may_rise_from_zero_only_if_the_servers_keep_a_velocity():

@@ -8,6 +8,7 @@ from paceline._base.backend import Effect
 from paceline._state.components import Components
 from paceline._state.replica import BaseRole, Progress, Replica, essential_bytes
 from paceline._state.tensors import FlatModel
+from paceline.errors import InvalidArgument
 from torch import nn
 
 
@@ -81,9 +82,46 @@ def test_a_joiner_gets_the_bits_of_the_base_that_bfloat16_cannot_hold():
     assert next(joiner.replica.base.values()).equal(base) and joiner.train(0).equal(base.bfloat16().float())
 
 
-@pytest.mark.parametrize("kind", [Lookahead, DualAveraging, torch.optim.Adam])
-def test_only_known_optimizers_allow_merges(kind):
-    assert bool(Script(kind).replica.unknown_optimizers) == (kind is not torch.optim.Adam)
+class SignDescent(torch.optim.Optimizer):
+    """It is no optimizer of PyTorch, and its state has the shapes of the weights."""
+
+    def __init__(self, parameters):
+        super().__init__(parameters, {})
+
+    def step(self):
+        for parameter in self.param_groups[0]["params"]:
+            momentum = self.state[parameter].setdefault("momentum", torch.zeros_like(parameter))
+            parameter.data -= 0.01 * momentum.lerp_(parameter.grad, 0.1).sign()
+
+
+def train_with(kind, merge, is_wrapper_known=True, **options):
+    def script(session):
+        torch.manual_seed(0)
+        optimizer = kind((model := nn.Linear(4, 4, bias=False)).parameters())
+        session.add(model, optimizer if is_wrapper_known else optimizer.optimizer)
+        session.configure(**options)
+        LoaderLoop(session, loader := torch.utils.data.DataLoader(torch.ones(16, 4), 8), 1)
+        for batch in loader:
+            optimizer.zero_grad()
+            model(batch).mean().backward()
+            optimizer.step()
+
+    (run := FakeRun(lambda step: [8])).train(script, 1, merge=merge)
+    return run
+
+
+@pytest.mark.parametrize("kind, is_wrapper_known", [(Lookahead, True), (Lookahead, False), (DualAveraging, True)])
+def test_merges_are_refused_for_a_copy_of_the_weights_unless_the_script_moves_it(kind, is_wrapper_known):
+    with pytest.raises(InvalidArgument, match=f"{kind.__name__} keeps a copy of the parameter weight.*after_refresh"):
+        train_with(kind, True, is_wrapper_known)
+    assert not train_with(kind, False, is_wrapper_known).suits_merges
+    assert train_with(kind, True, is_wrapper_known, after_refresh=lambda: None).suits_merges
+
+
+@pytest.mark.parametrize("kind", [SignDescent, torch.optim.ASGD, getattr(torch.optim, "Muon", torch.optim.Adam)])
+def test_other_optimizers_allow_merges(kind):
+    assert train_with(kind, True).suits_merges
+    assert bool(Script(lambda all: kind([next(all)])).replica.unknown_optimizers) == (kind is SignDescent)
 
 
 @pytest.mark.parametrize("kind", [Lookahead, DualAveraging])

@@ -33,7 +33,7 @@ double norm_of_payloads(std::span<const core::PushPart> parts) {
 }
 
 Status check_values(std::span<const float> values, std::span<const ShardPart> parts,
-                    double stated_norm) {
+                    double stated_norm, BufferContent buffers) {
   double squares = 0;
   bool are_others_finite = true;
   for (const ShardPart& part : parts) {
@@ -41,7 +41,7 @@ Status check_values(std::span<const float> values, std::span<const ShardPart> pa
     values = values.subspan(own.size());
     if (part.kind == TensorKind::Trained) {
       squares += squared_norm_without_overflow(own);
-    } else {
+    } else if (buffers == BufferContent::Differences) {
       are_others_finite = are_others_finite && is_finite(own);
     }
   }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <cstdint>
 #include <span>
 
 #include "paceline/base/result.h"
@@ -17,10 +18,13 @@ namespace paceline::parameter_server {
 // Returns the norm that a worker states for float32 payloads under a code. It is always finite.
 double norm_of_payloads(std::span<const core::PushPart> parts);
 
+// What a push has in the place of the buffers. A script's values may be infinite.
+enum class BufferContent : std::uint8_t { Differences, Values };
+
 // Returns Code::Corruption if a value is not finite, or if the values are far larger than
 // `stated_norm`. That norm leaves out the `parts` that are not trained. Without parts, it covers
 // all values. The check reads the values once.
 Status check_values(std::span<const float> values, std::span<const ShardPart> parts,
-                    double stated_norm);
+                    double stated_norm, BufferContent buffers = BufferContent::Differences);
 
 }  // namespace paceline::parameter_server

@@ -32,6 +32,7 @@ Status ParameterShard::configure(const protocol::Configure& configure) {
   auto optimizer = optim::ShardOptimizer::make(configs, configure.count, configure.parts);
   if (!optimizer) return fail(optimizer.error());
   optimizer_ = std::move(*optimizer);
+  script_buffers_ = ScriptBuffers(configure.parts);
   parameters_.resize(configure.count);
   dense_count_ = dense_count_of(configure);
   return {};
@@ -67,6 +68,7 @@ Result<double> ParameterShard::squared_norm(const protocol::Update& update,
 }
 
 Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update& update,
+                                                         Version version,
                                                          std::span<const HeldPush* const> pushes,
                                                          PushMerger& merger, bool will_be_sent) {
   std::vector<std::uint64_t> rows;
@@ -74,8 +76,9 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
   std::vector<protocol::Hyperparameters> scheduled;
   for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
-  optimizer_->begin(update.lr, update.share, {share, rate, behind}, for_optimizer(scheduled),
-                    clipping_of(update));
+  const bool has_values = script_buffers_.take(update, pushes, version, parameters_);
+  optimizer_->begin(update.lr, has_values ? 0 : update.share, {share, rate, behind},
+                    for_optimizer(scheduled), clipping_of(update));
   const MutablePayload copy = will_be_sent ? pool_->take(dense().size_bytes()) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
     const auto moved = std::span(parameters_).subspan(first, mean.size());

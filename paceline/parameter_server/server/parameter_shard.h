@@ -6,6 +6,7 @@
 
 #include "paceline/optim/shard_optimizer.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/server/script_buffers.h"
 
 namespace paceline::parameter_server {
 
@@ -39,8 +40,9 @@ class ParameterShard {
   Result<double> squared_norm(const protocol::Update& update,
                               std::span<const HeldPush* const> pushes, PushMerger& merger) const;
   // Merges the pushes and moves the parameters in one pass over memory. With `will_be_sent`, the
-  // same pass makes the next snapshot. Returns the ascending places of the rows that have moved.
-  Result<std::vector<std::uint64_t>> apply(const protocol::Update& update,
+  // same pass makes the snapshot of the new `version`. Returns the ascending places of the rows
+  // that have moved.
+  Result<std::vector<std::uint64_t>> apply(const protocol::Update& update, Version version,
                                            std::span<const HeldPush* const> pushes,
                                            PushMerger& merger, bool will_be_sent);
   const Payload& snapshot();  // It has only the dense values.
@@ -51,6 +53,7 @@ class ParameterShard {
   std::vector<float> parameters_;
   std::size_t dense_count_ = 0;
   std::optional<optim::ShardOptimizer> optimizer_;
+  ScriptBuffers script_buffers_;
   Payload snapshot_;  // Null once the parameters have moved.
 };
 

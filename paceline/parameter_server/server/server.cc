@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::parameter_server {
@@ -181,7 +180,9 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   const auto decoded = decode_push(message.compression, sections.dense, configure_.parts, pool_);
   if (!decoded) return refuse(decoded.error());
   const Payload& payload = *decoded;
-  if (report_if_corrupt(push, payload, *rows, message.norm)) {
+  if (report_if_corrupt(
+          push, payload, *rows, message.norm,
+          message.hyperparameters.empty() ? BufferContent::Differences : BufferContent::Values)) {
     worker->last_come = earlier;  // The server checks a repetition again.
     return;
   }
@@ -198,10 +199,10 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
 
 // Returns true if the values are corrupt.
 bool Server::report_if_corrupt(const PushId& push, const Payload& payload, const RowSection& rows,
-                               double stated_norm) {
+                               double stated_norm, BufferContent buffers) {
   std::span<const ShardPart> parts = configure_.parts;
   if (configure_.coding.needs_decoding()) parts = {};  // A code word has another layout.
-  Status intact = check_values(floats(payload), parts, stated_norm);
+  Status intact = check_values(floats(payload), parts, stated_norm, buffers);
   for (const Rows& table : rows.tables) {
     if (intact) intact = check_values(table.values, {}, stated_norm);
   }
@@ -387,8 +388,9 @@ Result<std::vector<const HeldPush*>> Server::pushes_of(const protocol::Update& u
 // Returns false if the server has failed.
 bool Server::apply(const protocol::Update& update, bool is_sent) {
   ++version_;
-  auto moved_rows = pushes_of(update).and_then(
-      [&](const auto& pushes) { return shard_.apply(update, pushes, *merger_, is_sent); });
+  auto moved_rows = pushes_of(update).and_then([&](const auto& pushes) {
+    return shard_.apply(update, version_, pushes, *merger_, is_sent);
+  });
   if (!moved_rows) {
     fail(ExitCode::Bug, to_string(moved_rows.error()));
     return false;

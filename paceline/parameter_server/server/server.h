@@ -11,6 +11,7 @@
 #include "paceline/base/bytes.h"
 #include "paceline/base/worker_table.h"
 #include "paceline/core/outbox.h"
+#include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/parameter_server/quantization/pull_encoder.h"
 #include "paceline/parameter_server/server/parameter_shard.h"
@@ -91,7 +92,7 @@ class Server {
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
   void forget(const PushId& push);
   bool report_if_corrupt(const PushId& push, const Payload& payload, const RowSection& rows,
-                         double stated_norm);
+                         double stated_norm, BufferContent buffers = BufferContent::Differences);
   void measure(const protocol::Decide& decide);
   bool carry_out(const protocol::Decide& decide);
   bool recode(const protocol::Coding& coding);

@@ -81,7 +81,6 @@ class LockstepBackend:
 
     def _adopt_phase(self, enrollment: Enrollment, replica: Replica) -> None:
         self._global_batch, self._replica = enrollment.global_batch, replica
-        self._may_merge = True
         self._uses_vector = False
         self._is_scaled = _is_scaled(replica)
         model = replica.model
@@ -253,10 +252,6 @@ class LockstepBackend:
         self._worker.forbid_abort()
 
     def end_step(self, sample: Sequence[float]) -> None:
-        if self._may_merge and self._replica.unknown_optimizers:
-            self._may_merge = False
-            text = "the optimizer may keep a copy of the weights, which would undo each merge. Leave out --merge"
-            self.report(Effect.NO_MERGES, "optimizer_weights", text)
         self._worker.end_step(sample)
 
     def abort_step(self) -> None:

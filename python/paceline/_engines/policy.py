@@ -14,6 +14,7 @@ import io
 import itertools
 import json
 import math
+import sys
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
@@ -27,6 +28,7 @@ from paceline._base import advice, process, saving, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
 from paceline._data.order import Order
+from paceline._engines.buffers import pushed_buffers
 from paceline._engines.main_loop import MainRates, check_counter
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.policy_state import PolicyState
@@ -190,6 +192,7 @@ class PolicyBackend:
         process.at_exit(lambda _: self._worker.leave())  # Its thread must end even if `finish` is never called.
         report_difference = functools.partial(self.report, Effect.DIFFERENCE)
         self._tables = tables_of(self._worker, replica.model)
+        self._buffers = pushed_buffers(replica.model, settings, enrollment)
         self._push = Push(
             self._worker, replica, self._tables, report_difference, self._warn, overlaps=not enrollment.is_decoded
         )
@@ -227,6 +230,7 @@ class PolicyBackend:
             return Pause(Reason.RESTORED, self._reached_step(part))
         if answer is Answer.TRAIN:
             return self._begin_part(part)
+        self._guard.check_tables()
         return self._leave_epoch(epoch, until, part)
 
     def _final_step(self) -> int | None:
@@ -317,6 +321,7 @@ class PolicyBackend:
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
         self._report_timing(ends_loop=True)
+        self._guard.check_tables()
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
     def drain(self) -> None:
@@ -324,6 +329,8 @@ class PolicyBackend:
 
     def finish(self, is_valid: bool, has_failed: bool) -> None:
         ends_early = False
+        error = None if has_failed else self._guard.last_error(self._warn)
+        has_failed = has_failed or error is not None
         try:
             if not self._is_over:
                 ends_early = not has_failed and self._is_still_needed()
@@ -331,6 +338,9 @@ class PolicyBackend:
                 self._ask(lambda: self._worker.finish(has_failed or ends_early))
         finally:
             self._worker.leave()
+        if error:
+            sys.excepthook(type(error), error, None)
+            process.exit_without_cleanup()
         if ends_early:
             process.exit_as_failed(ENDED_EARLY)
 
@@ -488,7 +498,8 @@ class PolicyBackend:
         if self._enrollment.is_decoded:  # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9)
         self._servers.check_gradients(optimizer)
-        self._push.take(self._servers.tensors_of(optimizer), factor, correction)
+        buffers = self._buffers.to_push(self._part(*self._batch), self._batch[1] / self._step_positions)
+        self._push.take(self._servers.tensors_of(optimizer), factor, correction, buffers)
         self._update.taken.append(optimizer)
         self._update.weight = weight
 
@@ -590,4 +601,4 @@ class PolicyBackend:
         # A script without a loader has computed a gradient of its own weights by now.
         if not self._has_position and not self._replica.model.still_has(self._own_weights):
             self._is_restored = True
-        self._push.note_buffers()
+        self._buffers.note_pull()

@@ -42,7 +42,7 @@ class Push:
     Attributes
     ----------
     present
-        Indices of the tensors whose gradients the push has taken in this window.
+        Indices of the buffers and the gradients that the push has taken in this window.
     is_finite
         Whether all these gradients are finite.
     max_norm, max_value
@@ -66,7 +66,6 @@ class Push:
         self.is_finite = True
         self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
         self._unsent = len(self._model.buckets)
-        self._buffers: list[torch.Tensor] = []  # The servers' values.
         # Whether the script's own norm has matched the Euclidean norm, by which the servers clip.
         self._is_euclidean = False
         self._is_clipping = False  # Whether a clipping function is running.
@@ -88,10 +87,6 @@ class Push:
                 _patches.CLIPPING.wrap_inside(name, cell, functools.partial(self._clip, wrapper))
             else:  # Another package has replaced the function.
                 _patches.CLIPPING.wrap(torch.nn.utils, name, functools.partial(self._clip, wrapper))
-
-    def note_buffers(self) -> None:
-        """The model has just got the servers' values."""
-        self._buffers = [buffer.clone() for buffer in self._model.buffers()]
 
     def begin(self) -> None:
         self._withdraw()
@@ -122,24 +117,17 @@ class Push:
             self._write(self._gradients(model.buckets[self._unsent]), is_early=True)
 
     @torch.no_grad()
-    def take(self, indices: Sequence[int], unscaling: float, weight: float) -> None:
-        """Writes what is missing of these ascending tensors, times `weight`.
-
-        Buffers are sent as their change, which the servers subtract.
-        """
+    def take(self, indices: Sequence[int], unscaling: float, weight: float, buffers: Sequence[torch.Tensor]) -> None:
+        """Writes what is missing of these ascending tensors, times `weight`. `buffers` has all buffers, or none."""
         if not indices:  # The optimizer has only frozen parameters.
             return
         model = self._model
-        # A mask may hold -inf.
-        pairs = enumerate(zip(self._buffers, model.buffers()))
-        changes = {index: (old - new).masked_fill_(old == new, 0) for index, (old, new) in pairs}
         gradients = self._gradients(indices)
         if not self.present and len(self._replica.optimizers) > 1:  # The script may have set gradients by hand.
             later = range(model.buffer_count, len(model.names))
             for index, gradient in self._gradients(set(later).difference(indices, self._sums)).items():
                 self._sums[index] = _sum(gradient)
-        tensors = {**changes, **gradients}
-        sums, has_changed = self._compare_sums(tensors)
+        sums, has_changed = self._compare_sums(gradients)
         if has_changed:
             self._withdraw()
             is_script_edit = math.isfinite(sum(sums)) and not self._replica.scales_loss  # A GradScaler only unscales.
@@ -151,14 +139,15 @@ class Push:
             self._withdraw()
         first_sent = min(model.buckets[self._unsent - 1].stop, model.dense_count)
         self._write({index: gradient for index, gradient in gradients.items() if index < first_sent}, factor)
-        self._write(changes, weight)
+        self._write(dict(enumerate(buffers or [None] * model.buffer_count)))
         for index, table in enumerate(self._tables, model.dense_count):
             if (gradient := gradients.get(index)) is not None:
                 table.push(gradient, factor, self._warn)
         model.copier.wait()
         self._unsent = len(model.buckets)
         self.present |= {index for index, gradient in gradients.items() if gradient is not None}
-        self.is_finite = self.is_finite and all(map(_is_finite, tensors.values(), sums))
+        self.present.update(range(len(buffers)))
+        self.is_finite = self.is_finite and all(map(_is_finite, gradients.values(), sums))
 
     def _gradients(self, indices: Iterable[int]) -> dict[int, torch.Tensor | None]:
         return {index: self._model.parameters[index - self._model.buffer_count].grad for index in indices}

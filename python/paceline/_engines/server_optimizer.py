@@ -14,7 +14,8 @@ from paceline._base import advice
 from paceline._engines import bnb_adam
 from paceline._engines.push import values_of
 from paceline._engines.tables import find_tables, has_sparse_rows
-from paceline._state.tensors import FlatModel, is_sparse_embedding, parameters_of
+from paceline._state import embeddings
+from paceline._state.tensors import FlatModel, parameters_of
 from paceline._worker import Hyperparameters
 from paceline.errors import InvalidArgument
 
@@ -105,6 +106,12 @@ class ServerOptimizer:
         groups: dict[int, int] = {}
         for number, (_, group) in enumerate(self._all_groups()):
             for index in (self._indices[parameter] for parameter in group["params"] if parameter in self._indices):
+                if groups.get(index) == number:
+                    raise InvalidArgument(
+                        f"the optimizer lists {names[index]} twice, and so updates it twice in each step, "
+                        f"but under {advice.SERVER_OPTION} the servers update it once",
+                        f"list each parameter once, or {WAY_OUT}",
+                    )
                 if groups.setdefault(index, number) != number:
                     raise InvalidArgument(
                         f"under {advice.SERVER_OPTION} each parameter has one optimizer, but {names[index]} has two",
@@ -128,13 +135,12 @@ class ServerOptimizer:
                 )
 
     def _check_layers(self) -> None:
-        for layer in filter(is_sparse_embedding, self._model.layers()):
-            if layer.max_norm is not None and layer.weight in self._indices:
-                raise InvalidArgument(
-                    f"under {advice.SERVER_OPTION} only the servers may change the table "
-                    f"{self._model.names[self._indices[layer.weight]]}, but its max_norm rescales rows in each lookup",
-                    f"leave out max_norm and normalize the result of the lookup, or {advice.leave_servers()}",
-                )
+        if limited := embeddings.with_max_norm(self._model.layers()):
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} only the servers may change the table "
+                f"{self._model.name_of(limited[0])}, but its max_norm rescales rows in each lookup",
+                f"leave out max_norm and normalize the result of the lookup, or {advice.leave_servers()}",
+            )
 
     @property
     def substitution(self) -> str:
@@ -238,7 +244,7 @@ class ServerOptimizer:
     def with_skipped(self, groups: Sequence[GroupOptions], present: Collection[int]) -> list[Hyperparameters]:
         """Returns the groups' hyperparameters. The servers must leave all tensors alone but the `present` ones."""
         skipped: list[list[int]] = [[] for _ in groups]
-        for index, group in self._groups.items():
+        for index, group in (dict.fromkeys(range(self._model.buffer_count), 0) | self._groups).items():
             if index not in present:
                 skipped[group].append(index)
         return [Hyperparameters(**group, skipped=indices) for group, indices in zip(groups, skipped)]
@@ -330,9 +336,10 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> GroupOptions:
             f"under {advice.SERVER_OPTION} the servers apply SGD, Adam, AdamW, Adagrad and SparseAdam, and not {kind}",
             advice.leave_servers(),
         )
-    config = GroupOptions(
-        name="adamw" if group.get("decoupled_weight_decay") else name, weight_decay=float(group.get("weight_decay", 0))
-    )
+    # Where AdamW is a subclass of Adam, only this option tells them apart.
+    if isinstance(optimizer, torch.optim.Adam) and "decoupled_weight_decay" in optimizer.defaults:
+        name = "adamw" if group["decoupled_weight_decay"] else "adam"
+    config = GroupOptions(name=name, weight_decay=float(group.get("weight_decay", 0)))
     if name == "sgd":
         config["momentum"] = float(group["momentum"])
         config["nesterov"] = bool(group["nesterov"] and group["momentum"])

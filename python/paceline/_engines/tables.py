@@ -9,7 +9,8 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
-from paceline._state.tensors import FlatModel, is_sparse_embedding, parameters_of
+from paceline import _compat
+from paceline._state.tensors import FlatModel, bits_of, is_sparse_embedding, parameters_of
 from paceline._worker import PolicyWorker
 
 _CHUNK = 1 << 20  # Maximum number of floats in one copy.
@@ -56,14 +57,47 @@ class Table:
         self._worker, self._number, self._weight = worker, number, weight
         self._chunk_rows = max(1, _CHUNK // weight[0].numel())
         self._touched: collections.deque[torch.Tensor] = collections.deque(maxlen=_RECENT_STEPS)
+        # The checksum that the table has if only pulls have changed it. An edit still shows after a pull has
+        # overwritten its row, because the pull subtracts the edited values.
+        self._expected: torch.Tensor | None = None
+        self._writes = _compat.count_writes([weight])  # The version counter without the script's writes.
 
     def pull(self) -> None:
         """Copies the rows that the servers have changed since the last step."""
         changed = self._worker.changed_rows(self._number)
-        if changed is None:
-            self.restore(self.all_rows())
-        elif changed:
-            self.restore(torch.frombuffer(changed, dtype=torch.int32).long().split(self._chunk_rows))
+        chunks: Iterable[torch.Tensor] = self.all_rows()
+        if changed is not None:
+            chunks = (
+                torch.frombuffer(changed, dtype=torch.int32).long().unique().split(self._chunk_rows) if changed else ()
+            )
+        if self._expected is None:
+            self._expected = self._total()
+        was_written = self.was_written
+        for rows in chunks:
+            if (values := self.sent(rows)) is not None:
+                rows, values = rows.to(self._weight.device), values.to(self._weight.device)
+                old = self._weight.detach().index_select(0, rows)
+                change = _checksum(rows, values) - _checksum(rows, old)
+                self._expected = self._expected.to(change.device) + change
+                self._weight.detach().index_copy_(0, rows, values)
+        if not was_written:
+            self.forget_writes()
+
+    @property
+    def was_written(self) -> bool:
+        """Whether the script has written to the table since `forget_writes`. Writes through `.data` do not count."""
+        return self._writes != _compat.count_writes([self._weight])
+
+    def forget_writes(self) -> None:
+        self._writes = _compat.count_writes([self._weight])
+
+    def is_edited(self) -> bool:
+        """Says whether the script has changed a row since the first pull. It reads the whole table."""
+        return self._expected is not None and int(self._expected) != int(self._total())
+
+    def _total(self) -> torch.Tensor:
+        numbers = torch.arange(len(self._weight), device=self._weight.device).split(self._chunk_rows)
+        return torch.stack(list(map(_checksum, numbers, self._weight.detach().split(self._chunk_rows)))).sum()
 
     def push(self, gradient: torch.Tensor, factor: float, warn: Callable[[str], None]) -> None:
         """Adds the gradient, times `factor`, to the step's push."""
@@ -98,12 +132,14 @@ class Table:
         is_read = self._worker.read_rows(self._number, to_dlpack(rows), to_dlpack(values))
         return values.to(self._weight.dtype) if is_read else None
 
-    def restore(self, chunks: Iterable[torch.Tensor]) -> None:
-        """Gives these rows the servers' values."""
-        device = self._weight.device
-        for rows in chunks:
-            if (values := self.sent(rows)) is not None:
-                self._weight.detach().index_copy_(0, rows.to(device), values.to(device))
+    def restore(self, rows: torch.Tensor, values: torch.Tensor) -> None:
+        """Undoes an edit, by giving these rows the values of `sent`."""
+        self._weight.data.index_copy_(0, rows.to(self._weight.device), values.to(self._weight.device))
+
+
+def _checksum(rows: torch.Tensor, values: torch.Tensor) -> torch.Tensor:
+    """Returns these rows' term of a table's checksum. Each row has its own odd factor, so a moved row shows too."""
+    return (bits_of(values).view(len(rows), -1).sum(1) * (2 * rows + 1)).sum()
 
 
 def tables_of(worker: PolicyWorker, model: FlatModel) -> list[Table]:

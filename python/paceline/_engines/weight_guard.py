@@ -27,8 +27,8 @@ class WeightGuard:
     checksums of the bits. Only if those differ does it ask for the servers' values, with
     `read(offset, out)`. A change that may be rounding goes to `report(kind, text)`.
 
-    A table is too large for a pass in each step. The guard compares the rows that the last steps have touched, and
-    all rows once after `check_all_rows_next`.
+    A table is too large for a pass in each step. The guard compares the rows that the last steps have touched. It
+    reads all rows if the version counter has moved, once after `check_all_rows_next`, and at the end of a loop.
     """
 
     def __init__(
@@ -43,6 +43,8 @@ class WeightGuard:
         self._checks_all_rows = False
         self._sent: torch.Tensor | None = None  # Checksums of the servers' values.
         self._changed: str | None = None  # Name of the first parameter that has lost a change.
+        self._missed: str | None = None  # The same, for a table of `check_tables`.
+        self._has_trained = False  # Whether a step has followed the last `check_tables`.
 
     def note_pull(self) -> None:
         """The model has just got the servers' values."""
@@ -66,14 +68,33 @@ class WeightGuard:
         Raises InvalidArgument if it has changed a parameter, also before a step that it skipped.
         """
         self.compare()
+        self._has_trained = True
         if self._changed:
-            raise InvalidArgument(
-                f"the script has changed the parameter {self._changed} by itself, "
-                f"but under {advice.SERVER_OPTION} only the servers' optimizer may do that",
-                "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, "
-                "load weights before the first batch, "
-                f"and give an Embedding no max_norm. Or {advice.leave_servers()}",
-            )
+            raise _refusal(self._changed)
+
+    def check_tables(self) -> None:
+        """The script's loop ends. Raises InvalidArgument if its steps have missed an edit of a table.
+
+        It leaves out a table whose version counter shows a write after the last step. That write may be final.
+        """
+        self._checks_all_rows = True  # The script may edit a table between two loops.
+        if self._has_trained and not self._missed:
+            self._has_trained = False
+            unwritten = [table for table in self._tables if not table.was_written]
+            self._missed = next((table.name for table in unwritten if self._is_table_changed(table, True)), None)
+        if self._missed:
+            raise _refusal(self._missed)
+
+    def last_error(self, warn: Callable[[str], None]) -> InvalidArgument | None:
+        """The script has ended. Returns the error of `check_tables`, which Python drops after a `break`.
+
+        Without the end of a loop, nothing tells whether an edit came before the last step. So that only gets a
+        warning.
+        """
+        for table in self._tables if self._has_trained else ():
+            if not table.was_written and table.is_edited():
+                warn(f"the script has changed the table {table.name} by itself, and the run's model lacks that change")
+        return _refusal(self._missed) if self._missed else None
 
     def _checksums(self) -> torch.Tensor:
         chunks = chunks_of(self._dense, self._model.offsets[self._model.buffer_count :])
@@ -92,14 +113,22 @@ class WeightGuard:
 
     def _find_changed_table(self) -> str | None:
         for table in self._tables:
-            for rows in table.all_rows() if self._checks_all_rows else table.recent_rows():
-                own, sent = table.own(rows), table.sent(rows)
-                if sent is None or torch.equal(own, sent):
-                    continue
-                if self._is_changed(table.name, own, sent):
-                    return table.name
-                table.restore([rows])  # No pull would undo the rounding.
+            if self._is_table_changed(table, reads_all_rows=self._checks_all_rows or table.was_written):
+                return table.name
+            table.forget_writes()
         return None
+
+    def _is_table_changed(self, table: Table, reads_all_rows: bool) -> bool:
+        if reads_all_rows and not table.is_edited():
+            return False
+        for rows in table.all_rows() if reads_all_rows else table.recent_rows():
+            own, sent = table.own(rows), table.sent(rows)
+            if sent is None or torch.equal(own, sent):
+                continue
+            if self._is_changed(table.name, own, sent):
+                return True
+            table.restore(rows, sent)  # No pull would undo the rounding.
+        return reads_all_rows and table.is_edited()  # A pull has overwritten the edit.
 
     def _is_changed(self, name: str, own: torch.Tensor, sent: torch.Tensor) -> bool:
         """Returns False for a change that may be rounding, and reports that change."""
@@ -114,6 +143,15 @@ class WeightGuard:
             f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer",
         )
         return False
+
+
+def _refusal(name: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"the script has changed the parameter {name} by itself, "
+        f"but under {advice.SERVER_OPTION} only the servers' optimizer may do that",
+        "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, "
+        f"load weights before the first batch, and let step hooks only read them. Or {advice.leave_servers()}",
+    )
 
 
 def _is_rounding(own: torch.Tensor, sent: torch.Tensor) -> bool:

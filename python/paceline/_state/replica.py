@@ -32,6 +32,11 @@ _KNOWN_WRAPPERS = ("accelerate.", "lightning.", "lightning_fabric.", "pytorch_li
 _KNOWN_OPTIMIZERS = ("torch.optim.", "bitsandbytes.optim.", "transformers.optimization", *_KNOWN_WRAPPERS)
 
 
+def is_known_optimizer(optimizer: object) -> bool:
+    """PyTorch gives some of its optimizers the module `torch.optim` itself."""
+    return f"{type(optimizer).__module__}.".startswith(_KNOWN_OPTIMIZERS)
+
+
 def essential_bytes(packed: state.File) -> int:
     """Returns the size of the beginning of a snapshot with which a worker can take part in merges."""
     stored = state.unpack(packed)
@@ -151,7 +156,7 @@ class Replica:
         Their next step would then undo a merge.
         """
         return [
-            *(one for one in self.optimizers if not type(one).__module__.startswith(_KNOWN_OPTIMIZERS)),
+            *(one for one in self.optimizers if not is_known_optimizer(one)),
             *self.unknown_wrappers,
         ]
 

@@ -12,20 +12,20 @@ from paceline._state.tensors import FlatModel
 
 
 class Savepoint:
-    """Keeps the buffers and the global generators.
+    """Keeps what forward passes change in the model, and the global generators.
 
     It copies no gradients, so the step must not add to those of earlier steps.
     """
 
     def __init__(self, model: FlatModel) -> None:
         self._model = model
-        self._buffers = model.save_buffers()
+        self._undo_forward_passes = model.save_forward_state()
         self._generators = Generators().states()
         self._had_gradient = [parameter.grad is not None for parameter in model.parameters]
 
     @torch.no_grad()
     def roll_back(self) -> None:
-        self._model.restore_buffers(self._buffers)
+        self._undo_forward_passes()
         if not self._model.added:  # A new layer keeps the weights that it has drawn.
             Generators().load(self._generators)
         # An optimizer skips None, but not zeros.

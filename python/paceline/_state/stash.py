@@ -10,8 +10,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
 from paceline import _compat
-from paceline._base import transfers
-from paceline._state.tensors import FlatModel, tensors_in
+from paceline._state.tensors import FlatModel, checksums, tensors_in
 
 _CASTS = (torch.Tensor.to, torch.Tensor.type_as)  # Their second tensor gives only a type and a device.
 
@@ -29,12 +28,12 @@ class WeightStash(TorchFunctionMode):
         self._weights = [parameter.detach().to("cpu", copy=True) for parameter in model.parameters]
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
-        self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.
+        self._sums: list[int] = []  # Checksums of the stashed weights when they went into the model.
         # The tensors of the batch, and those that the script has computed from them.
         self._of_batch = WeakIdKeyDictionary()
         self.is_updating = False  # Whether an optimizer or its hooks run. They need the true weights.
-        # Whether a forward pass has changed the stashed weights in place of the true ones.
-        self.has_caught_write = False
+        # Parameters whose stashed values a forward pass has changed in place of the true ones.
+        self.written: set[torch.Tensor] = set()
 
     @property
     def is_in_model(self) -> bool:
@@ -42,7 +41,7 @@ class WeightStash(TorchFunctionMode):
 
     def rewind(self) -> None:
         """Forgets what forward passes have done to the stashed buffers."""
-        self._moved_buffers, self.has_caught_write = self.buffers, False
+        self._moved_buffers, self.written = self.buffers, set()
 
     def follow(self, batch: object) -> None:
         for tensor in tensors_in(batch):
@@ -80,8 +79,8 @@ class WeightStash(TorchFunctionMode):
 
     def swap_out(self) -> None:
         if self._true:
-            if self._measure() != self._sums:
-                self.has_caught_write = True
+            sums = zip(self._model.parameters, self._sums, checksums(self._model.parameters))
+            self.written.update(parameter for parameter, old, new in sums if old != new)
             (weights, buffers), self._true = self._true, None
             self._moved_buffers = self._swap(weights, buffers)[1]
 
@@ -115,11 +114,7 @@ class WeightStash(TorchFunctionMode):
     def _swap_in(self) -> None:
         if not self._true:
             self._true = self._swap(self._weights, self._moved_buffers)
-            self._sums = self._measure()
-
-    def _measure(self) -> list[float]:
-        sums = [parameter.data.sum(dtype=torch.float32).reshape(1) for parameter in self._model.parameters]
-        return torch.cat(transfers.gather(sums)).tolist()
+            self._sums = checksums(self._model.parameters)
 
     def _swap(
         self, weights: list[torch.Tensor], buffers: list[torch.Tensor]

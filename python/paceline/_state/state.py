@@ -410,8 +410,10 @@ def load_optimizer(optimizer: Optimizer, received: StateDict) -> None:
     else:
         optimizer.load_state_dict(received)
     # The script may have kept a group, to set its learning rate.
-    for group, loaded_group in zip(groups, optimizer.param_groups):
+    for group, loaded_group, sent in zip(groups, optimizer.param_groups, received["param_groups"]):
         group.update(loaded_group)
+        if "decoupled_weight_decay" in sent:  # AdamW turns it on in each group that it loads.
+            group["decoupled_weight_decay"] = sent["decoupled_weight_decay"]
     optimizer.param_groups = groups
     for parameter, key, value, dtype in kept_types:  # load_state_dict() rounds all state to the parameter's type.
         loaded = optimizer.state[parameter][key]

@@ -16,6 +16,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat, _compat_huggingface
 from paceline._base import transfers
+from paceline._state import embeddings
 from paceline._state.bulk import Snapshot, ViewCopier
 from paceline.errors import InvalidArgument
 
@@ -73,10 +74,22 @@ def _weights_of(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
             yield _compat.plain_name(name), buffer
 
 
+def bits_of(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns the values as a vector of integers with the same bits."""
+    words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+    return tensor.detach().contiguous().view(-1).view(words.get(tensor.element_size(), torch.int64))
+
+
+def checksums(tensors: Sequence[torch.Tensor]) -> list[int]:
+    """Returns the sum of each tensor's bits. It waits only once for a device."""
+    # A sum in the type of the bits wraps around, and needs no wider copy.
+    sums = [bits.sum(dtype=torch.promote_types(bits.dtype, torch.int32)) for bits in map(bits_of, tensors)]
+    return torch.stack([one.to(sums[0].device, torch.int64) for one in sums]).tolist() if sums else []
+
+
 def bit_sums(tensor: torch.Tensor) -> list[int]:
     """Returns a checksum. Sums are as fast as memory."""
-    words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
-    bits = tensor.detach().contiguous().view(-1).view(words.get(tensor.element_size(), torch.int64))
+    bits = bits_of(tensor)
     return [
         sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED))
         for part in (bits, bits[::7], bits[::11])
@@ -375,12 +388,17 @@ class FlatModel:
                 begin = end
         self.one_per_device = {weight.device: weight for weight in self._aliases if not weight.is_meta}.values()
         self._ids = set(map(id, self._aliases))  # The hash of a tensor is a slow Python function.
+        # Parameters that a forward pass changes, as it changes buffers. An audit may find further ones.
+        self.written_in_forward = set(embeddings.with_max_norm(self.layers()))
         self.copier = transfers.Copier()
         self._step_end: list[transfers.Mark] = []
 
     def view(self, vector: torch.Tensor) -> FlatView:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
         return FlatView(self.shapes, vector)
+
+    def name_of(self, parameter: torch.Tensor) -> str:
+        return self._aliases[parameter][0]
 
     def layers(self) -> list[torch.nn.Module]:
         """Returns the modules at any depth."""
@@ -409,6 +427,29 @@ class FlatModel:
 
     def restore_buffers(self, saved: Snapshot) -> None:
         _compat.copy_all(list(self.all_buffers().values()), saved.values())
+
+    def save_forward_state(self) -> Callable[[], None]:
+        """Returns a function that undoes the changes of later forward passes."""
+        buffers = self.save_buffers()
+        weights = {weight: weight.detach().clone() for weight in self.written_in_forward}
+
+        def restore() -> None:
+            self.check_buffer_sizes()
+            self.restore_buffers(buffers)
+            for weight, values in weights.items():
+                weight.data.copy_(values)
+
+        return restore
+
+    def check_buffer_sizes(self) -> None:
+        """Raises InvalidArgument if a buffer no longer fits its place in the vector."""
+        for name, shape, buffer in zip(self.names, self.shapes, _compat.buffers_at(self._vector_owners)):
+            if buffer.shape != shape and buffer.numel() != shape.numel():
+                raise InvalidArgument(
+                    f"the buffer {name} has changed its shape from {list(shape)} to {list(buffer.shape)} "
+                    "after the run has laid out the model",
+                    "call the model on one batch before the training, so that its buffers have their final shapes",
+                )
 
     def gradients(self) -> list[torch.Tensor | None]:
         return [parameter.grad for parameter in self.parameters]
@@ -480,16 +521,16 @@ class FlatModel:
     def stash_gradients(self) -> Callable[[], None]:
         """Takes the gradients away.
 
-        Returns a function that brings them back, and the present values of the buffers.
+        Returns a function that brings them back, and undoes the changes of later forward passes.
         """
-        gradients, buffers = self.gradients(), self.save_buffers()
+        gradients, undo_forward_passes = self.gradients(), self.save_forward_state()
         for parameter in self.parameters:
             parameter.grad = None
 
         def restore() -> None:
             for parameter, gradient in zip(self.parameters, gradients):
                 parameter.grad = gradient
-            self.restore_buffers(buffers)
+            undo_forward_passes()
 
         return restore
 

@@ -9,17 +9,23 @@ from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.step_hooks import StepHooks
 from paceline._step.watchers.audit import Auditor
 from paceline._step.watchers.average_updates import AverageUpdates
+from paceline._step.watchers.backward_writes import BackwardWrites
 from paceline._step.watchers.counters import CounterWatch, SkipWatch
 from paceline._step.watchers.diagnostics import CopyWatch, UnknownParameterWatch
+from paceline._step.watchers.forward_writes import ForwardWrites
+from paceline._step.watchers.frequency_scaling import FrequencyScaling
 from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.server_fit import ServerFit
 from paceline._step.watchers.shared_rate import SharedRate
+from paceline._step.watchers.summed_losses import SummedLosses
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.weight_copies import WeightCopies
 from paceline._step.window import Window
 
 
@@ -35,7 +41,9 @@ class OpenPhase:
         scales = setup.loss_reduction == "sum" or accumulates_one_push or shares_micro_batches
         self.gradients = GradientAverager(replica.model, replica.scalers, scales)
         noise = NoiseWatch(setup, backend, replica)
-        self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise)
+        writes = ForwardWrites(setup, backend, replica.model)
+        self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise, writes)
+        self.step_hooks = StepHooks(setup, replica.optimizers)
         self.losses = LossWeigher(setup, backend, lambda: self.watchers)
         self.shared_rate = SharedRate(setup, backend, replica, self.gradients, counters)
         self.watchers: list[Watcher] = [
@@ -43,15 +51,19 @@ class OpenPhase:
             SkipWatch(backend),
             self.losses,
             noise,
+            writes,  # Its copy must not count as time of the auditor's pass.
             self.auditor,
+            BackwardWrites(replica.model),
+            FrequencyScaling(setup, backend, replica.model),
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),
             CopyWatch(setup, backend, replica),
             self.shared_rate,
         ]
         if backend.replicates:
-            self.watchers.append(ServerFit(setup, backend, replica))
+            self.watchers += [ServerFit(setup, backend, replica), WeightCopies(setup, backend, replica)]
         else:
+            self.watchers += [self.step_hooks, SummedLosses(setup, self.gradients, self.losses)]
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
         board = saving.board() if setup.has_own_loop else None
         if board:

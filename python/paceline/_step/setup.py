@@ -21,7 +21,7 @@ from paceline._data.partitions import PartitionedDataset, PartitionedOrder, chec
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
-from paceline._state import batch_norm
+from paceline._state import batch_norm, embeddings
 from paceline._state.edits import SettingFacts
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
@@ -206,6 +206,9 @@ class Setup:
 
         It never splits the partitions of a code, because all workers must compute them alike.
         """
+        needs_whole_batches = model.written_in_forward or embeddings.scaled_by_frequency(model.layers())
+        if needs_whole_batches and not (self.must_slice or self.keeps_batches_whole or self.has_groups):
+            return dataclasses.replace(self, split_batches=False).with_model(model, optimizers)
         division = dataclasses.replace(self.division, min_samples=self._min_part(model, optimizers))
         return dataclasses.replace(self, division=division, can_accumulate=self._allows_sub_batches(optimizers))
 
@@ -250,7 +253,7 @@ class Setup:
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
         samples = division.batch_size * division.accumulation if is_even else 0
         # Unlike lockstep, a policy does not divide a step between its batches.
-        keeps_steps_whole = self.keeps_batches_whole and self.settings.policy
+        keeps_steps_whole = self.keeps_batches_whole and (self.settings.policy or replica.model.written_in_forward)
         min_part = division.global_batch if keeps_steps_whole else division.min_samples
         own_batching = Batching(division.batch_size, division.accumulation, self.own_batching.length, self.origin)
         epoch_steps = 0 if self.stream else self.epoch_steps
@@ -280,7 +283,7 @@ class Setup:
 
     def _auditing(self, replica: Replica, fact_names: Sequence[str]) -> Auditing:
         return Auditing(
-            is_possible=bool(self.order and replica.optimizers),
+            is_possible=bool(self.order and replica.optimizers) and not replica.model.written_in_forward,
             can_add_dry_runs=not self.has_own_loop,
             may_count=self.has_own_loop and self.depends_on_iteration_count,
             has_sub_batches=0 < self.sub_batcher.limit < self.division.batch_size,

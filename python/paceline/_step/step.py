@@ -103,6 +103,12 @@ class Step:
         return self.window.counts and self.may_commit
 
     @property
+    def pushes(self) -> bool:
+        """Whether a call of an optimizer sends its gradients to the servers."""
+        assignment = self.window.assignment
+        return bool(assignment and assignment.push) and self._has_gradient and self.may_commit
+
+    @property
     def has_trained(self) -> bool:
         """Whether the script has made a backward pass or an optimizer step."""
         return self.has_updated or self._gradients.backward_passes > 0

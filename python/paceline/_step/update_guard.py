@@ -25,6 +25,7 @@ from paceline._state.schedules import Schedule, Scheduler
 from paceline._step.phase import OpenPhase
 from paceline._step.telemetry import SessionState
 from paceline._step.updates import needs_closure
+from paceline._step.watchers.backward_writes import refuse_update_in_backward
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.sums import SchedulerWatch
 
@@ -96,6 +97,8 @@ class UpdateGuard:
         whole batch.
         """
         session = self._session
+        if not torch.compiler.is_compiling() and _compat.is_in_backward():
+            refuse_update_in_backward(f"the script calls {type(optimizer).__name__}.step()")
         closure: Any = args[0] if args and callable(args[0]) else kwargs.get("closure")
         result: object = None
         # Learning rates to restore, so that the script never sees a scaled one.
@@ -131,6 +134,9 @@ class UpdateGuard:
             if not is_allowed:
                 with torch.enable_grad():
                     result = closure() if closure else None
+            elif session.phase and session.step and session.step.pushes:
+                push = functools.partial(self._may_update, optimizer)
+                result = session.phase.step_hooks.step(optimizer, push, args, kwargs)
             elif closure is None:
                 result = original(*args, **kwargs) if begin_update() else None
             elif args:

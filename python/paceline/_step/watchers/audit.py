@@ -29,6 +29,7 @@ from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers import rounding
+from paceline._step.watchers.forward_writes import ForwardWrites
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.sketch import sketch
 from paceline._step.watchers.watcher import Watcher
@@ -136,9 +137,10 @@ class Auditor(Watcher):
         gradients: GradientAverager,
         cursor: Cursor,
         noise: NoiseWatch,
+        writes: ForwardWrites,
     ) -> None:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
-        self._cursor, self._noise = cursor, noise
+        self._cursor, self._noise, self._writes = cursor, noise, writes
         self._audit = 0
         self._began: float | None = None  # `GradientAverager.work_time` at the start of the open task.
         self._stash: WeightStash | None = None
@@ -262,13 +264,15 @@ class Auditor(Watcher):
         seconds = self._gradients.work_time() - began - (audit_pass.sketch_seconds if audit_pass else 0.0)
         nanoseconds = round(1e9 * seconds)
         assert self._backend.replicates
+        if audit_pass and audit_pass.stash and audit_pass.stash.written:
+            step.has_diverged = True
+            self._writes.keep_whole(audit_pass.stash.written)
         if audit_pass:
             result = audit_pass.result
             result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
             self._backend.send_sketch(result)
         else:
             self._backend.send_calibrated(window.task.number, nanoseconds)
-        step.has_diverged = bool(audit_pass and audit_pass.stash and audit_pass.stash.has_caught_write)
         if window.is_dry_run:
             self._cursor.audits.end_dry_run()
 

@@ -88,6 +88,11 @@ class LossWeigher(Watcher):
         self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
         _thread.weigher = self if self._setup.division.batch_size else None
 
+    @property
+    def has_given_weight(self) -> bool:
+        """Whether the script or an adapter has said by which count this iteration's loss divides."""
+        return self._is_left_to_script or self._are_labels_counted
+
     def leave_to_script(self) -> None:
         """The script has given this iteration its weight."""
         self._is_left_to_script, self._can_advise = True, False

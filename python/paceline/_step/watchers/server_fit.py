@@ -1,6 +1,6 @@
 """Tells a run in lockstep if the parameter server would refuse the script, so that no hint recommends `--sync`.
 
-It also recommends the parameter server for sparse tables.
+It also recommends the parameter server for sparse tables, once an audit has shown that its parts are right.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import torch
 
 from paceline import _compat
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import AuditResult, Backend, Effect
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._engines.tables import find_tables
 from paceline._state.replica import Replica
@@ -24,6 +24,7 @@ class ServerFit(Watcher):
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._backend, self._replica = setup, backend, replica
         self._is_checked = False
+        self._should_recommend = False
         # The optimizers that have stepped in the open window, each with the backward passes before its call.
         self._calls: list[tuple[torch.optim.Optimizer, int]] = []
         self._updated: tuple[int, list[torch.Tensor]] | None = None  # Writes and some weights after the last call.
@@ -38,16 +39,22 @@ class ServerFit(Watcher):
             self._updated = _compat.count_writes(model.parameters), model.sample(2)
 
     def end_window(self, step: Step) -> None:
-        if self._is_checked or not (step.counts and step.has_trained):
-            return
+        if not self._is_checked and step.counts and step.has_trained:
+            self._check(step)
+        # The servers divide each batch without an audit, and take the mean of the parts.
+        if self._should_recommend and step.window.rule.audit_result == AuditResult.MEAN:
+            self._should_recommend = False
+            text = "use --sync bsp or --sync elastic_bsp, which send only the touched rows of the sparse tables"
+            self._backend.report(Effect.NOTE, "servers_for_tables", text)
+
+    def _check(self, step: Step) -> None:
         self._is_checked = True
         fits = self._fits_objects() and self._fits_step(step)
         if not fits:
             self._backend.report(Effect.NO_SERVERS, "servers", "")
         if find_tables(self._replica.model.modules, self._replica.optimizers):
-            text = "lockstep sends sparse tables whole in each step"
-            text += ". Use --sync bsp or --sync elastic_bsp, which send only the touched rows" if fits else ""
-            self._backend.report(Effect.NOTE, "tables", text)
+            self._backend.report(Effect.NOTE, "tables", "lockstep sends sparse tables whole in each step")
+            self._should_recommend = fits
 
     def _fits_objects(self) -> bool:
         phase, replica = self._setup.phase, self._replica
