@@ -12,6 +12,7 @@
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/checkpoint.h"
+#include "paceline/store/rescue_folder.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/sync/registry.h"
 #include "paceline/trainers/catalog/catalog.h"
@@ -396,7 +397,8 @@ Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   // A damaged checkpoint ranks above none, so that the user hears of the damage.
   std::optional<std::pair<bool, std::uint64_t>> best;
   spec->run.resume = run->path.string();
-  for (const store::RunFolder& host : *folders) {
+  for (const store::RunFolder& host :
+       store::with_rescue_folders(*folders, store::rescue_places())) {
     const auto progress = store::newest_progress(host.checkpoints());
     if (!progress && store::forbids_fallback(progress.error())) return fail(progress.error());
     if (!progress && progress.error().code == Code::NotFound) continue;

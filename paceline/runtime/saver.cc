@@ -1,13 +1,13 @@
 #include "paceline/runtime/saver.h"
 
 #include <chrono>
-#include <cstdlib>
 #include <filesystem>
 #include <thread>
 
 #include "paceline/base/text.h"
 #include "paceline/lockstep/replica.h"
 #include "paceline/store/checkpoint.h"
+#include "paceline/store/rescue_folder.h"
 
 namespace paceline::runtime {
 namespace {
@@ -79,24 +79,20 @@ Result<std::filesystem::path> Saver::write(const core::Save& save, const store::
   return path;
 }
 
-// The new folder has the configuration too, so that --resume takes it. Places that outlive a reboot
-// come first.
+// The new folder has the configuration and the best model too, so that --resume takes it.
 Result<std::filesystem::path> Saver::write_elsewhere(const core::Save& save) {
-  const char* const places[] = {".", std::getenv("HOME"), std::getenv("TMPDIR"), "/var/tmp",
-                                "/tmp"};
-  for (const char* const place : places) {
-    if (place == nullptr || *place == '\0') continue;
-    std::error_code error;
-    std::string name =
-        std::filesystem::canonical(place, error) / cat("paceline-", folder_.name(), "-XXXXXX");
-    if (error || mkdtemp(name.data()) == nullptr) continue;
-    const store::RunFolder other{name};
-    auto path = write(save, other);
-    if (path && store::write_file(other.config(), store::to_toml(config_))) {
-      saved_.elsewhere = name;
+  for (const std::filesystem::path& place : store::rescue_places()) {
+    const auto other = store::make_rescue_folder(place, folder_.now());
+    if (!other) continue;
+    auto path = write(save, *other);
+    if (path && store::write_file(other->config(), store::to_toml(config_))) {
+      // The run's folder may be unreadable, and the last model matters more.
+      (void)store::adopt_best_model(folder_.now(), *other, [](const Error&) {});
+      saved_.elsewhere = other->path.string();
       return path;
     }
-    std::filesystem::remove_all(other.path, error);
+    std::error_code error;
+    std::filesystem::remove_all(other->path, error);
   }
   return fail(Code::Refused, "the model cannot be saved anywhere");
 }

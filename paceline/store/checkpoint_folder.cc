@@ -9,6 +9,7 @@
 #include "paceline/os/spill.h"
 #include "paceline/os/untrusted_path.h"
 #include "paceline/store/checkpoint_format.h"
+#include "paceline/store/rescue_folder.h"
 
 namespace paceline::store {
 namespace {
@@ -321,7 +322,9 @@ Result<std::shared_ptr<const core::Checkpoint>> read_trained_model(
     const RunFolder& run, const std::function<void(const Error&)>& on_damage) {
   auto best = read_best_model(run, on_damage);
   if (best || best.error().code != Code::NotFound) return best;
-  const fs::path newest = find_newest_checkpoint(model_folders(run)).folder;
+  const std::vector<RunFolder> folders =
+      with_rescue_folders(folders_of_run(run).value_or(std::vector{run}), rescue_places());
+  const fs::path newest = find_newest_checkpoint(model_folders(folders)).folder;
   return read_newest_checkpoint(newest.empty() ? run.checkpoints() : newest, on_damage);
 }
 

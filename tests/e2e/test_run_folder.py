@@ -55,7 +55,7 @@ def test_a_script_trains_on_when_its_folder_goes_away(tmp_path, options, then, p
 
 
 def test_a_new_coordinator_starts_in_a_folder_that_was_deleted_and_moved(train, paceline):
-    run = train(**ENDLESS)
+    run = train(**ENDLESS, run__checkpoint_every=0)
     run.wait_for_pushes(10)
     folder, coordinator = run.folder(), run.pid("coordinator")
     while True:
@@ -75,7 +75,7 @@ def test_a_new_coordinator_starts_in_a_folder_that_was_deleted_and_moved(train, 
 @pytest.mark.full
 def test_the_model_goes_elsewhere_if_its_folder_cannot_take_it(train, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    run = train(**ENDLESS)
+    run = train(**ENDLESS, run__checkpoint_every=0)
     run.wait_for_pushes(10)
     (run.folder() / "checkpoints").rmdir()
     (run.folder() / "checkpoints").touch()
@@ -84,3 +84,6 @@ def test_the_model_goes_elsewhere_if_its_folder_cannot_take_it(train, tmp_path, 
     other = named_model(run.errors()).parents[1]
     assert other.parent == tmp_path and f"--resume {other} " in run.last_line()
     assert {path.name for path in other.iterdir()} >= {"config.toml", "summary.json"}
+    stopped = run.summary()["samples"]
+    resumed = train(resume=run, train__samples=stopped + 24).finish()
+    assert resumed["samples_before"] == stopped > 0
