@@ -7,7 +7,11 @@ namespace paceline::store {
 // before a run begins. python/paceline/_state/migrations.py migrates that state.
 const StoredFormat<nlohmann::json>& checkpoint_format() {
   static const StoredFormat<nlohmann::json> kFormat{
-      .subject = "this checkpoint", .oldest = 1, .migrations = {}};
+      .subject = "this checkpoint",
+      .oldest = 1,
+      .migrations = {
+          [](nlohmann::json&) {},  // 2: the script's state has the backlogs of its averages.
+      }};
   return kFormat;
 }
 

@@ -262,7 +262,7 @@ class PolicyBackend:
         reached = self._reached_step(part)
         has_trained_this_epoch = self._trained_epoch == epoch
         if self._settings.is_main_now and has_trained_this_epoch:
-            self._state.offer()
+            self._state.offer(until)
         if has_trained_this_epoch:
             return Pause(Reason.COMPLETE, until)
         epochs_behind = self._epochs_behind(reached, until)

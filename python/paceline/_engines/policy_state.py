@@ -9,8 +9,6 @@ the rest.
 from __future__ import annotations
 
 import contextlib
-import functools
-import time
 from collections.abc import Callable, Iterator
 from typing import cast
 
@@ -24,8 +22,7 @@ from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._state.replica import Replica
 from paceline._worker import PolicyWorker, StateBuffer
 
-_MIN_OFFER_INTERVAL = 10.0  # Seconds between two states that the run has not asked for.
-_OFFER_INTERVAL_OVER_COST = 100
+_MIN_STEP_BYTES = 2**20  # Any step costs as much time as sending these bytes.
 
 
 class PolicyState:
@@ -43,11 +40,12 @@ class PolicyState:
         fetch: Callable[[torch.Tensor, torch.Tensor], bool],
     ) -> None:
         self._worker, self._replica, self._servers, self._fetch = worker, replica, servers, fetch
-        self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
+        self._folder = settings.folder
         self._is_sound = False  # Whether the replica may replace the state that the run has.
         self.is_wanted = False  # Whether the run waits for the state.
         self._hooks = contextlib.ExitStack()
-        self._next_offer = 0.0  # By `time.monotonic`.
+        self._offered_step = 0
+        self._state_bytes = 0  # Size of the last state.
 
     def begin(self) -> bool:
         """The worker has its first batch, so the servers have the optimizer's state.
@@ -71,11 +69,11 @@ class PolicyState:
         """The script waits in the step of its last optimizer. The earlier ones may have moved their schedulers, and
         nothing can undo that. So a state of this time counts the step as made.
         """
-        self._replica.progress.step += 1
+        self._count_steps(1)
         try:
             yield
         finally:
-            self._replica.progress.step -= 1
+            self._count_steps(-1)
 
     def send_if_requested(self) -> None:
         if self.is_wanted:
@@ -84,19 +82,24 @@ class PolicyState:
     def give(self) -> None:
         """Answers the run's request. Inside `optimizer.step()`, the replica is still that of before the step."""
         self.is_wanted = False
-        began, progress, packed = time.monotonic(), self._replica.progress, None
+        progress, packed = self._replica.progress, None
         if self._is_sound:
             with self._without_hooks():
                 packed = self._replica.snapshot(progress.step - progress.run_start, self._create_buffer, is_brief=True)
         self._worker.give_state(cast("StateBuffer | None", packed))
-        self._next_offer = began + max(_MIN_OFFER_INTERVAL, _OFFER_INTERVAL_OVER_COST * (time.monotonic() - began))
 
-    def offer(self) -> None:
-        """The main script leaves its loop.
+    def offer(self, until: int) -> None:
+        """The main script leaves its loop after the run's steps before `until`.
 
-        It cannot answer while it validates, so a stop in that time gets this state.
+        It cannot answer while it validates, so a stop in that time gets this state. The states never have more bytes
+        than the pushes between them, so only a large state beside very short epochs is left out at times.
         """
-        if time.monotonic() >= self._next_offer:
+        replica, model = self._replica, self._replica.model
+        replica.skip_to(replica.progress.run_start + until)
+        replica.averages.catch_up()
+        step_bytes = max(_MIN_STEP_BYTES, 4 * model.offsets[model.dense_count])
+        if (replica.progress.step - self._offered_step) * step_bytes >= self._state_bytes:
+            self._offered_step = replica.progress.step
             self.give()
 
     def end(self, has_failed: bool, epoch_steps: int) -> None:
@@ -106,6 +109,15 @@ class PolicyState:
             self._is_sound = False
         if epoch_steps and progress.step == progress.epoch_start + epoch_steps:
             progress.epoch, progress.epoch_start = progress.epoch + 1, progress.step
+
+    def _count_steps(self, steps: int) -> None:
+        self._replica.progress.step += steps
+        for backlog in self._replica.averages.backlogs:
+            backlog.missed += steps
+
+    def _create_buffer(self, size: int) -> StateBuffer:
+        self._state_bytes = size
+        return StateBuffer.create(self._folder, size)
 
     def _add_hooks(self) -> None:
         for optimizer in filter(self._servers.has_state, self._replica.optimizers):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import operator
 import types
 import weakref
@@ -15,6 +16,7 @@ from torch.utils.data import DataLoader, Dataset
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state import instances, state
+from paceline._state.backlog import Backlog, BacklogState
 from paceline._state.tensors import sample_of, tensors_in
 
 _COMPARED = 32  # Values of a tensor that stand for it.
@@ -37,6 +39,7 @@ _NO_AVERAGES = (
 class AveragesState(TypedDict):
     states: list[object]
     has_moved: bool
+    backlogs: list[BacklogState]
 
 
 class Averages:
@@ -44,12 +47,18 @@ class Averages:
 
     def __init__(self, registered: Sequence[object], parameters: Sequence[torch.Tensor]) -> None:
         self.registered = registered
-        self.missed_steps = 0  # Steps of other workers since the last reset. Only a run under a policy reads it.
+        self.has_missed_steps = False  # Whether other workers have made steps without this one.
+        self._backlogs: dict[int, Backlog] = collections.defaultdict(Backlog)
         self._trained_shapes = {parameter.shape for parameter in parameters}
         self._largest = max(map(torch.numel, parameters), default=0)
         self._came_unmoved = False  # Whether the source of the last replica had never updated its averages.
         self._seen: list[object] = []
         self._has_moved = False
+
+    @property
+    def backlogs(self) -> list[Backlog]:
+        """One for each registered average. Only a run under a policy works them off."""
+        return [self._backlogs[index] for index in range(len(self.registered))]
 
     @property
     def has_unregistered(self) -> bool:
@@ -66,6 +75,16 @@ class Averages:
         A script may do so on the main worker only.
         """
         return self._came_unmoved and self._has_moved and bool(self.registered)
+
+    def miss(self, steps: int) -> None:
+        """Other workers have made these steps."""
+        self.has_missed_steps |= steps > 0
+        for backlog in self.backlogs:
+            backlog.missed += steps
+
+    def catch_up(self) -> None:
+        for backlog in self.backlogs:
+            backlog.catch_up()
 
     def have_moved(self) -> bool:
         """Says whether an average has changed since the last call."""
@@ -124,7 +143,8 @@ class Averages:
 
     def state_dict(self) -> AveragesState:
         self.have_moved()
-        return {"states": self.states(), "has_moved": self._has_moved}
+        backlogs = [backlog.state_dict() for backlog in self.backlogs]
+        return {"states": self.states(), "has_moved": self._has_moved, "backlogs": backlogs}
 
     def load_state_dict(self, received: AveragesState) -> None:
         fits = len(received["states"]) == len(self.registered)
@@ -133,6 +153,8 @@ class Averages:
             return
         for average, values in zip(self.registered, received["states"]):
             _loaded(average, state.fill_in(values, _state_of(average), "the averaged weights"))
+        for backlog, counts in zip(self.backlogs, received["backlogs"], strict=True):
+            backlog.load_state_dict(counts)
         self._has_moved, self._seen = bool(received["has_moved"]), []
 
     def _is_matrix(self, tensor: torch.Tensor) -> bool:

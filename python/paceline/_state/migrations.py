@@ -11,11 +11,19 @@ from typing import Any
 
 _FIRST_FORMAT = 1  # Its states have no number.
 
+
+def _add_backlogs(stored: dict[str, Any]) -> None:
+    averages = stored["averages"]
+    averages["backlogs"] = [{"missed": 0, "updated_steps": 0, "has_gaps": False} for _ in averages["states"]]
+
+
 # Each function changes a `Replica.snapshot` of the format before into its own format. It gets the tree of
 # `state.unpack`, whose tensors are still in the file. The keys `optimizers` and `attributes` may be missing.
-_MIGRATIONS: dict[int, Callable[[dict[str, Any]], None]] = {}
+_MIGRATIONS: dict[int, Callable[[dict[str, Any]], None]] = {
+    2: _add_backlogs,
+}
 
-FORMAT = max(_MIGRATIONS, default=_FIRST_FORMAT)
+FORMAT = max(_MIGRATIONS)
 
 
 def migrate(stored: dict[str, Any]) -> dict[str, Any]:

@@ -202,7 +202,7 @@ class Replica:
                 progress.calls += updates * len(self.optimizers)
             progress.step = step
             progress.updates += updates
-            self.averages.missed_steps += updates
+            self.averages.miss(updates)
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
@@ -234,6 +234,7 @@ class Replica:
         }
         return state.pack(
             {
+                "format": migrations.FORMAT,
                 "progress": dataclasses.asdict(self.progress),
                 "epoch_loss": dataclasses.asdict(self.epoch_loss),
                 "groups": [optimizer["param_groups"] for optimizer in optimizers],

@@ -15,46 +15,29 @@ from torch.optim.swa_utils import AveragedModel
 from paceline import _patches
 from paceline._base.backend import Backend, report_unchecked
 from paceline._state.averages import Averages
+from paceline._state.backlog import Backlog
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 
-_MIN_UPDATES = 2  # Steps in a row with an update, after which an average follows the run's steps.
-
 
 class _Updates:
-    """Repeats the script's `update_parameters` for the steps of other workers, as long as the script calls it in each
-    of its own.
+    """Tells an average's backlog of the script's `update_parameters`.
 
-    A repeat has the newest weights, and not those of its step. An average that the script updates between epochs stays
-    as it is.
+    An average that the script updates between epochs stays as it is.
     """
 
-    def __init__(self, average: AveragedModel, open_step: Callable[[], Step | None]) -> None:
-        self.has_gaps = False  # Whether the script has left out an update since its first one.
+    def __init__(self, average: AveragedModel, backlog: Backlog, open_step: Callable[[], Step | None]) -> None:
+        self.backlog = backlog
         self._open_step = open_step
         self._update = average.update_parameters
-        self._repeat: Callable[[], None] | None = None  # The script's last call inside its loop.
         self._is_updated = False  # Whether the open step has had such a call.
-        self._updated_steps = 0
-        self._missed = 0
         self.release = _patches.AVERAGE.override(
             average, "update_parameters", lambda _, *args, **kwargs: self._on_update(*args, **kwargs)
         )
 
-    def catch_up(self, steps: int) -> None:
-        """Other workers have made these steps."""
-        self._missed += steps
-        if self._repeat and self._updated_steps >= _MIN_UPDATES and not self.has_gaps:
-            for _ in range(self._missed):
-                self._repeat()
-            self._missed = 0
-
     def end_step(self) -> None:
-        if self._is_updated:
-            self._updated_steps += 1
-        else:  # Many scripts begin their average after a warm-up.
-            self.has_gaps, self._missed = self._updated_steps > 0, 0
+        self.backlog.end_step(self._is_updated)
         self._is_updated = False
 
     def _on_update(self, *args: object, **kwargs: object) -> None:
@@ -64,7 +47,7 @@ class _Updates:
             update(*args, **kwargs)
         elif step.window.counts:  # Other windows belong to a step that has its update already, or to none.
             update(*args, **kwargs)
-            self._repeat, self._is_updated = functools.partial(update, *args, **kwargs), True
+            self.backlog.repeat, self._is_updated = functools.partial(update, *args, **kwargs), True
 
 
 class AverageUpdates(Watcher):
@@ -73,17 +56,19 @@ class AverageUpdates(Watcher):
     def __init__(self, setup: Setup, backend: Backend, averages: Averages) -> None:
         self._setup, self._backend, self._averages = setup, backend, averages
         self._step: Step | None = None
-        self._has_missed_steps = False
         self._cleanup = contextlib.ExitStack()
         # Without a loader, a window ends inside optimizer.step(), so an update belongs to no window.
-        known = [one for one in averages.registered if isinstance(one, AveragedModel) and setup.order]
-        self._followed = [_Updates(average, lambda: self._step) for average in known]
+        self._followed = [
+            _Updates(average, backlog, lambda: self._step)
+            for average, backlog in zip(averages.registered, averages.backlogs)
+            if isinstance(average, AveragedModel) and setup.order
+        ]
         for updates in self._followed:
             self._cleanup.callback(updates.release)
 
     def begin_window(self, step: Step) -> None:
         self._step = step
-        self._catch_up()
+        self._averages.catch_up()
 
     def after_window(self, step: Step) -> None:
         self._step = None
@@ -94,10 +79,10 @@ class AverageUpdates(Watcher):
         self._step = None
 
     def end_loop(self) -> None:
-        self._catch_up()
-        if not (self._has_missed_steps and self._setup.settings.is_main_now):
+        self._averages.catch_up()
+        if not (self._averages.has_missed_steps and self._setup.settings.is_main_now):
             return
-        gapless = [updates for updates in self._followed if not updates.has_gaps]
+        gapless = [updates for updates in self._followed if not updates.backlog.has_gaps]
         if self._averages.has_unregistered or len(gapless) != len(self._averages.registered):
             text = (
                 "averaged weights that the loop updates see only the steps of the main worker, "
@@ -114,10 +99,3 @@ class AverageUpdates(Watcher):
 
     def close(self) -> None:
         self._cleanup.close()
-
-    def _catch_up(self) -> None:
-        missed, self._averages.missed_steps = self._averages.missed_steps, 0
-        if missed > 0:
-            self._has_missed_steps = True
-        for updates in self._followed:
-            updates.catch_up(missed)
