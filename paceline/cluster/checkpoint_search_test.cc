@@ -190,17 +190,6 @@ TEST(EarlyCheckpoints, ComeAfterTheStartAndWhenOneHostIsLeftWithTheModel) {
   EXPECT_EQ(requests_after(20), 2);
 }
 
-TEST(EarlyCheckpoints, GetRarerOnTheParameterServer) {
-  Rig rig({.checkpoint_every = 1h}, 2);
-  rig.trains = true;
-  for (int second = 0; second < 100; ++second, ++rig.stats.samples.applied) {
-    rig.run(1s);
-    for (const Command& command : std::exchange(rig.find(0, kCoordinator)->told, {}))
-      rig.stats.checkpoints.written += std::holds_alternative<core::SaveNow>(command) ? 1U : 0U;
-  }
-  EXPECT_EQ(rig.stats.checkpoints.written, 3U);
-}
-
 TEST(RestartedHost, CountsAsLostBeforeItsMachineJoinsAgain) {
   for (const bool has_address : {true, false}) {
     Rig rig({.is_script = true, .engine = core::Engine::Lockstep}, 2);

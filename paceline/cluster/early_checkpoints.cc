@@ -37,13 +37,8 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const core::RunStats* stat
   Turn& turn = parts_.turn;
   if (!unsaved_ || unsaved_->written != stats->checkpoints.written) {
     const bool is_first = !unsaved_;
-    unsaved_ = {turn.now, stats->checkpoints.written};
-    if (is_first) began_ = turn.now;
+    unsaved_ = {.since = turn.now, .written = stats->checkpoints.written, .is_exposed = is_first};
   }
-  constexpr int kGrowth = 4;
-  const bool is_outgrown = map.engine == core::Engine::ParameterServer &&
-                           turn.now - began_ >= kGrowth * (unsaved_->since - began_);
-  if (unsaved_->since == began_ || is_outgrown) unsaved_->is_exposed = true;
   const auto holds = [&](const Host& host) { return has_model(map, host, *stats); };
   if (std::ranges::count_if(map.hosts, holds) > 1) {
     shared_at_ = turn.now;

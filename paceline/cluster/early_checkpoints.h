@@ -10,9 +10,7 @@ namespace paceline::cluster {
 // A coordinator writes a checkpoint after each interval. On unreliable hosts, no coordinator may
 // live that long. So the leader of several hosts asks for an earlier one at these moments:
 //   - when a coordinator has begun to train;
-//   - when only one host is left with the model in its memory;
-//   - on the parameter server, when the training has lasted four times as long as at the last
-//     checkpoint. An optimizer state from the first steps would not fit much later weights.
+//   - when only one host is left with the model in its memory.
 //
 // Invariant: a request waits until the training that it protects has taken about ten times as long
 // as a checkpoint does.
@@ -34,7 +32,6 @@ class EarlyCheckpoints {
 
   Parts parts_;
   std::optional<Unsaved> unsaved_;  // Null unless a coordinator trains.
-  Time began_{};                    // Time at which that coordinator began to train.
   std::optional<Time> shared_at_;   // Last time at which two hosts had the model.
 };
 

@@ -48,10 +48,12 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"run.resume", "Name of the run to resume. `--resume` sets it."}, run.resume);
   visit(Key{"run.id", "Id of a script's run in W&B. `--resume` keeps it. Empty: a random one."},
         run.id);
-  visit(Key{"run.checkpoint_every",
-            "Minimum seconds between two checkpoints. 0: only at the end.",
-            {0, 1e9}},
-        run.checkpoint_every);
+  visit(
+      Key{"run.checkpoint_every",
+          "Seconds between two checkpoints. The parameter server's first ones come sooner. 0: only "
+          "at the end.",
+          {0, 1e9}},
+      run.checkpoint_every);
   visit(Key{"run.checkpoint_every_samples",
             "Samples (for a script: batches) between two additional checkpoints. 0: none."},
         run.checkpoint_every_samples);

@@ -78,7 +78,7 @@ def test_a_frozen_process_is_replaced(train, role):
 
 @pytest.mark.full
 def test_without_a_server_the_run_goes_on_from_its_newest_checkpoint(train):
-    run = train("bsp", **HELD, run__checkpoint_every_samples=960)
+    run = train("bsp", **HELD, run__checkpoint_every=0, run__checkpoint_every_samples=960)
     run.wait_for_pushes(3 * HELD["hold"])  # These have 1,560 samples.
     wait_for("a checkpoint", lambda: list(run.folder().glob("checkpoints/*.json")))
     os.kill(run.pid("server", 1), signal.SIGKILL)

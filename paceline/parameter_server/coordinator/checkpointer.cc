@@ -29,13 +29,17 @@ void Checkpointer::start(std::uint64_t samples) {
   number_ = log_.last();  // Shards for an earlier coordinator have lower numbers.
 }
 
+// After a lost server, the workers have the weights, but only a checkpoint has the optimizer's
+// state. So the first checkpoint follows the first update, and the next one comes when the training
+// has doubled, until that takes longer than the usual interval.
 bool Checkpointer::is_due(std::uint64_t samples) const {
   if (!is_idle()) return false;
-  const Duration interval =
-      std::max(options_.checkpoints.every, kMinIntervalOverWriteTime * last_.took);
-  const std::uint64_t every = options_.checkpoints.every_samples;
-  return (options_.checkpoints.every > Duration{} && out_.now() - last_.at >= interval) ||
-         (every > 0 && samples - last_.samples >= every);
+  const auto [every, every_samples] = options_.checkpoints;
+  const std::uint64_t unsaved = samples - last_.samples;
+  if (every_samples > 0 && unsaved >= every_samples) return true;
+  const Duration waited = out_.now() - last_.at;
+  if (every == Duration{} || waited < kMinIntervalOverWriteTime * last_.took) return false;
+  return waited >= every || (unsaved > 0 && unsaved >= last_.samples);
 }
 
 bool Checkpointer::defer() {

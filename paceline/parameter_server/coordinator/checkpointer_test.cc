@@ -29,6 +29,39 @@ TEST_F(CheckpointerTest, ACheckpointIsTakenWhileTrainingGoesOn) {
   EXPECT_THAT(sent<protocol::Decide>(held({{1}, 2, 2})).at(0).recipients, SizeIs(2));
 }
 
+class DoublingTest : public CoordinatorTest {
+ protected:
+  // Each update takes a second. Returns the versions of the checkpoints.
+  std::vector<Version> checkpoints_of(Version updates, Duration writing) {
+    make("asp", 1, 1000);
+    start();
+    std::vector<Version> saved;
+    for (Version version = 1; version <= updates; ++version) {
+      now_ += std::chrono::seconds(1);
+      const auto decided = sent<protocol::Decide>(held({{0}, 1, version - 1}));
+      if (decided.at(0).recipients.size() == 1) continue;
+      saved.push_back(version);
+      give(0, version, saved.size());
+      give(1, version, saved.size());
+      now_ += writing;
+      step(core::Saved{});
+    }
+    return saved;
+  }
+};
+
+TEST_F(DoublingTest, IntervalsDoubleUntilTheyReachTheUsualOne) {
+  options_.checkpoints.every = std::chrono::seconds(10);
+  EXPECT_THAT(checkpoints_of(40, {}), ElementsAre(1, 2, 4, 8, 16, 26, 36));
+}
+
+TEST_F(DoublingTest, EarlyCheckpointsTakeATwentiethOfTheTimeAtMost) {
+  options_.checkpoints.every = std::chrono::minutes(1);
+  EXPECT_THAT(checkpoints_of(30, std::chrono::milliseconds(250)), ElementsAre(1, 6, 12, 24));
+}
+
+TEST_F(DoublingTest, NoneComesIfTheIntervalIsOff) { EXPECT_THAT(checkpoints_of(5, {}), IsEmpty()); }
+
 // The writer would read behind the end of the shorter shard.
 TEST_F(CheckpointerTest, ShardsWithUnequalOptimizerStatesAreNoCheckpoint) {
   make("asp", 1, 100);
