@@ -82,17 +82,24 @@ def test_a_dummy_batch_rescales_no_row():
     assert FakeRun(lambda _: [16]).train(script, 1)[0].equal(make(nn.Embedding)[0].weight)
 
 
-def test_dry_runs_find_the_writes_of_any_layer_and_undo_them():
+@pytest.fixture
+def aborts(monkeypatch):
+    """The ranks that have asked for another worker's replica."""
+    ranks = set()
+    monkeypatch.setattr(FakeBackend, "abort_step", lambda backend: (ranks.add(backend.rank), backend.end_step([])))
+    return ranks
+
+
+def test_dry_runs_find_the_writes_of_any_layer_and_undo_them(aborts):
     run = FakeRun(lambda _: [16, 0], audit=True)
     weights, _ = run.train(lambda session: framework_loop(session, *make(Lookup, max_norm=1)), 2)
     assert "changes the parameter weight" in run.findings[Effect.MULTIPLE, "forward_writes"]
-    assert not run.suits_servers
+    assert not run.suits_servers and aborts == {1}
     torch.testing.assert_close(weights, own_loop(None, *make(Lookup, max_norm=1)))
 
 
 @pytest.mark.parametrize("split_batches, effect", [(None, Effect.MULTIPLE), (True, Effect.UNCHECKED)])
-def test_an_audit_in_an_own_loop_finds_them_too(monkeypatch, split_batches, effect):
-    monkeypatch.setattr(FakeBackend, "abort_step", lambda backend: backend.end_step([]))
+def test_an_audit_in_an_own_loop_finds_them_too(aborts, split_batches, effect):
     run = FakeRun(lambda _: [16, 0], audit=True)
     run.train(lambda session: own_loop(session, *make(Lookup, max_norm=1), split_batches=split_batches), 2)
     assert (effect, "forward_writes") in run.findings

@@ -60,9 +60,13 @@ class ForwardWrites(Watcher):
 
     def end_window(self, step: Step) -> None:
         window = step.window
-        if window.trains and window.assignment and window.assignment.exchange and not window.audit.number:
+        is_synchronous = bool(window.assignment and window.assignment.exchange)
+        if is_synchronous and window.trains and not window.audit.number:
             self._has_shared = True
         self.pause_window(step)
+        # The step of an audit is synchronous too, but only the worker that has trained it has its writes.
+        if is_synchronous and not window.trains and self._model.written_in_forward and not self._setup.must_slice:
+            step.has_diverged = True
 
     def pause_window(self, step: Step) -> None:
         copies, written, self._copies, self._written = self._copies, self._written, {}, set()
