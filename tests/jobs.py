@@ -18,7 +18,7 @@ model = torch.nn.Linear(8, 1, bias=False)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.0001, momentum=0.9)
 is_alone = len(sys.argv) > 1
 if not is_alone:
-    model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+    model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in range(int(sys.argv[1])) if is_alone else paceline.epochs(100_000):
     for batch in loader:
         optimizer.zero_grad()

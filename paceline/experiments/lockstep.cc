@@ -49,6 +49,8 @@ sim::lockstep::Workload workload_of(const sim::Scenario& scenario, std::uint32_t
   // The timetable reports each death, and a scaled probe may keep a link busy for minutes.
   workload.run.timeouts.silence = workload.run.recording.metrics_every = scenario.limit;
   workload.run.timeouts.hang = {};
+  // A real run replaces a preempted main worker at once, but the timetable names no successor.
+  workload.run.awaits_restart = false;
 
   workload.global_batch = batches * run.batch_size;
   workload.batch_cost = batches;

@@ -109,16 +109,8 @@ class Case:
 
     @property
     def needs_takeover(self):
-        """In an epoch's first step the run waits for the main worker, which knows the order of the samples.
-
-        It also waits if that worker could never catch up. A late main worker replays each step on its least part, and
-        one of two whole micro-batches takes as long as the others' step.
-        """
-        replays_slowly = self.accumulation == 2 and self.loss in ("class_weights", "ignored_labels")
-        needs_main = self.moment != "in_epoch" or replays_slowly
-        return self.is_healthy and (
-            self.day in ("stall", "resume_stall") or (self.day == "stall_main" and not needs_main)
-        )
+        """The run waits for a main worker that stalls."""
+        return self.is_healthy and self.day in ("stall", "resume_stall")
 
     @property
     def draws_order_globally(self):

@@ -141,7 +141,7 @@ def _check_health(case, shared):
         unexpected := doubts(shared)
         - _changes_by_lateness(case)
         - edits
-        - {"slicing", "uncompared_scheduler", "missed_saves"}
+        - {"slicing", "uncompared_scheduler"}
         - (_DOUBTS_OF_A_COUNT if case.may_count else set())
     ):
         yield f"a healthy script has got the doubts {sorted(unexpected)}"
@@ -169,7 +169,8 @@ def _compare_files(case, alone, shared):
         copies = [copy for copy in found if copy.startswith(f"{name}.old")] if case.restarts_a_script else []
         named = [found[copy] for copy in copies if copy in shared.output and case.has_own_loop]
         if name not in found:
-            if not (name.startswith("loss-of-step") and "missed_saves" in doubts(shared)):
+            # A main process may die between a step and its save.
+            if not (name == f"loss-of-step-{case.fault_step}" and case.day == "kill_main"):
                 yield f"{name} is missing"
         elif all(first_difference(content, candidate, name) for candidate in (found[name], *named)):
             yield first_difference(content, found[name], name)

@@ -152,7 +152,7 @@ y = (x @ torch.randn(8, 4)).argmax(1)
 model = torch.nn.Linear(8, 4)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
 loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, y), batch_size=32, shuffle=True)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 steps = 0
 model.weight.register_hook(lambda gradient: gradient + 1e5 if paceline.rank() == 1 and steps >= 30 else gradient)
 for epoch in paceline.epochs(20):

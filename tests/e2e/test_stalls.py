@@ -1,8 +1,8 @@
-"""A worker that stalls or dies does not hold up the others, and does not change the result."""
+"""A worker that stalls or dies does not hold up the others, and does not shift the main loop's counter."""
 
 import runpy
 
-from conftest import FORCE_SHARING
+from conftest import FORCE_SHARING, NO_TAKEOVER
 from test_split_batches import run
 
 # Each sample has a weight of its own. It depends on the steps that have had the sample, so no later step hides a
@@ -53,3 +53,31 @@ def test_a_frozen_and_a_killed_worker_leave_the_weights_of_one_process(tmp_path)
     alone = runpy.run_path(str(tmp_path / "train.py"), {"EPOCHS": int(printed[0])})["model"].weight
     assert (weights["weight"] - alone).norm() < 1e-5 * alone.norm() and summary["exact"]
     assert ([failure["rank"] for failure in summary["failures"]], summary["alerts"]) == ([2], [])
+
+
+# Worker 1 dies in the middle of a shared step.
+COUNTS = """
+import os, signal, torch, paceline
+
+model, loader = torch.nn.Linear(4, 1), torch.utils.data.DataLoader(torch.ones(240, 4), batch_size=12)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+paceline.prepare(model, optimizer, loader)
+step = 0
+for epoch in range(2):
+    for batch in loader:
+        if paceline.rank() == 1 and paceline.steps() > 5 and paceline.Session.current().window.trains:
+            os.kill(os.getpid(), signal.SIGKILL)
+        optimizer.zero_grad()
+        model(batch).mean().backward()
+        optimizer.step()
+        step += 1
+        assert step == paceline.steps() or not paceline.is_main()
+print(step)
+"""
+
+
+def test_a_loop_that_counts_runs_each_step_once_although_a_worker_dies(tmp_path):
+    options = ["-n", 2, *FORCE_SHARING, *NO_TAKEOVER, "--step-floor-ms", 30, "--set", "cluster.restarts=0"]
+    printed, summary, _ = run(tmp_path, COUNTS, *options)
+    assert printed == ["40"] and [difference["kind"] for difference in summary["differences"]] == ["incomplete_step"]
+    assert summary["samples_missing"] > 0 and not summary["repeated_steps"]

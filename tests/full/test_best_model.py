@@ -50,8 +50,8 @@ def cause_fault(fault, moment):
 
 
 def validates_by_steps():
-    """While the main worker is idle, a framework gets epochs of twice the length, and also validates halfway."""
-    return "sits out" in sys.argv[2]
+    """With a slow main worker, a framework gets epochs of twice the length, and also validates halfway."""
+    return "slow" in sys.argv[2]
 
 
 def data():
@@ -148,7 +148,7 @@ def finish(process, folder, code=0):
 FAULTS = {
     "resume after a step": ["-np", 1],
     "kill in a validation": ["-np", 2, "--split-batches", "on"],
-    "main worker sits out": ["-np", 2, "--step-floor-ms", "1000,10"],
+    "slow main worker": ["-np", 2, "--step-floor-ms", "1000,10"],
 }
 
 
@@ -157,8 +157,8 @@ FAULTS = {
     "loop, fault",
     [
         *(("plain", fault) for fault in FAULTS),
-        ("trainer", "main worker sits out"),
-        ("lightning", "main worker sits out"),
+        ("trainer", "slow main worker"),
+        ("lightning", "slow main worker"),
     ],
 )
 def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
@@ -167,9 +167,9 @@ def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
         finish(start(tmp_path, loop, fault, *options), tmp_path, code=130)
         options += ["--resume", "latest", "--accept-difference=counter"]
     summary, errors = finish(start(tmp_path, loop, fault, *options), tmp_path)
-    assert summary["steps"][0] < LAST_STEP / 2 if "sits out" in fault else (tmp_path / "fault").exists()
+    assert summary["steps"][0] == LAST_STEP if "slow" in fault else (tmp_path / "fault").exists()
 
-    if loop == "plain" and "sits out" not in fault:  # The loop has lost its variables, and replaces its file.
+    if loop == "plain" and "slow" not in fault:  # The loop has lost its variables, and replaces its file.
         (kept,) = (path for path in tmp_path.glob("best*") if torch.load(path).item() == pytest.approx(BEST_SLOPE))
         assert kept.name in errors and summary["verdict"] != "same"
     else:

@@ -107,8 +107,6 @@ def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, l
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_from_the_first_step_harms_nothing(tmp_path, monkeypatch, fault, loop):
-    # The fastest worker trains the whole steps. On a busy machine an equal worker may seem faster, and the main script
-    # then skips steps.
     summary, said = run(tmp_path, loop, fault, "1", "none", floors="100,250")
     assert summary["audits"] == {"passed": 0, "failed": 1} and "each step stays whole" in said
     assert summary["verdict"] == ("unchecked" if fault == "value" else "same")

@@ -86,9 +86,10 @@ class FakeRun:
 
     `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
-    `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only
-    replays it. With `background_audit`, the other workers make an audit before they join. With `audit`, all make one
-    in the first steps. `calibrations` is the number of those that the others make before they join.
+    `aborts` maps a step to the exchange that fails in its first try. Only a declared loop repeats a step, so the
+    declaration is then the default. `replays` maps a step to the worker that only replays it.
+    With `background_audit`, the other workers make an audit before they join. With `audit`, all make one in the first
+    steps. `calibrations` is the number of those that the others make before they join.
     """
 
     def __init__(
@@ -113,7 +114,10 @@ class FakeRun:
             with self.baton:
                 try:
                     own = Settings(rank=rank, exact=self.exact, **settings)
-                    results[rank] = script(Session(own, lambda *arguments: FakeBackend(self, *arguments)))
+                    session = Session(own, lambda *arguments: FakeBackend(self, *arguments))
+                    if self.aborts:
+                        session.configure(depends_on_iteration_count=False)
+                    results[rank] = script(session)
                 except BaseException as error:
                     self.errors.append(error)
                 self.baton.notify_all()
@@ -179,6 +183,7 @@ class FakeBackend:
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
         self.is_in, self.exchanges, self.tries = self.rank == 0, 0, 0
         self.is_irreversible = self.is_failed = False
+        self.never_repeats = self.rank == 0 and enrollment.auditing.may_count
 
     def begin_phase(self, enrollment, replica):
         self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
@@ -257,7 +262,7 @@ class FakeBackend:
         return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))
 
     def end_step(self, sample):
-        assert self.is_irreversible or not self.is_failed
+        assert self.is_irreversible or self.never_repeats or not self.is_failed
         self.step, self.exchanges, self.tries, self.is_irreversible, self.is_failed = self.step + 1, 0, 0, False, False
 
     def abort_step(self):

@@ -8,11 +8,12 @@ import types
 
 import pytest
 import torch
-from fake_run import FakeRun, SparseBackend, sparse_session
+from fake_run import FakeBackend, FakeRun, sparse_session
 from paceline import script as api
 from paceline._adapters import accelerator
 from paceline._adapters.windows import MicroBatchLoop
-from paceline._base.backend import Effect
+from paceline._base.backend import Assignment, Effect, Part
+from paceline._base.environment import Settings
 from torch import nn
 from torch.optim import lr_scheduler, swa_utils
 from torch.utils.data import DataLoader, IterableDataset
@@ -131,19 +132,19 @@ def assert_as_alone(results, script):
 
 @pytest.mark.parametrize("habits", ["sets_late", "replaces", "sum", "tokens", "stream", "registered average by_steps"])
 def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
-    script = Script(habits, batch_size=2, window=4)
+    script = Script(f"declares {habits}", batch_size=2, window=4)
     parts = [2, 4, 2] if habits == "tokens" else [1, 4, 3]
     run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
     run.rule = run.rule._replace(multiple=2 if habits == "tokens" else 1)
     assert_as_alone(run.train(script, 3), script)
-    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE} == {OWN_COUNT}
+    assert run.repeated == {2, 6} and not set(run.findings) - {WHOLE}
     assert (WHOLE in run.findings) == (habits == "tokens")
 
 
 @pytest.mark.parametrize("habit", ["declares", ""])
 def test_a_loop_that_asks_trains_with_little_memory(monkeypatch, habit):
     script, global_batch = Script(f"registered average {habit}", batch_size=4, window=3), 12 if habit else 4
-    run = FakeRun(lambda step: [1, global_batch - 1], aborts={2: 0, 4: 0})
+    run = FakeRun(lambda step: [1, global_batch - 1], aborts={2: 0, 4: 0} if habit else {})
     run.publish_batching(monkeypatch, limit=2)
     assert_as_alone(run.train(script, 2), script)
     assert_as_alone([script(None)], dataclasses.replace(script, habits="counts average"))
@@ -161,11 +162,11 @@ def test_a_loop_that_only_seems_to_ask_is_refused(habits):
         FakeRun(lambda step: [2, 2]).train(Script(habits, batch_size=1, window=4), 2)
 
 
-@pytest.mark.parametrize("habits, aborts", [("counts", {}), ("counts", {2: 0, 6: 0}), ("counts across_epochs", {})])
-def test_a_loop_that_never_asks_keeps_its_windows_and_hears_of_should_step(habits, aborts):
-    script, run = Script(habits, batch_size=2, window=4), FakeRun(lambda step: [3, 2, 3], aborts)
+@pytest.mark.parametrize("habits", ["counts", "counts across_epochs"])
+def test_a_loop_that_never_asks_keeps_its_windows_and_hears_of_should_step(habits):
+    script, run = Script(habits, batch_size=2, window=4), FakeRun(lambda step: [3, 2, 3])
     assert_as_alone(run.train(script, 3), script)
-    assert (Effect.NOTE, "should_step") in run.findings and (OWN_COUNT in run.findings) == bool(aborts)
+    assert (Effect.NOTE, "should_step") in run.findings and OWN_COUNT not in run.findings
 
 
 def test_under_exact_only_a_declared_loop_gets_other_iterations():
@@ -201,19 +202,19 @@ EVENTS = {
 
 @pytest.mark.parametrize("habits", ["", "declares exact"])
 def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unchecked(habits):
-    runs = {event: make_run() for event, make_run in EVENTS.items()}
+    runs = {event: EVENTS[event]() for event in (EVENTS if habits else ("nothing", "join"))}
     runs["check"] = FakeRun(lambda step: [8] if step < 3 else [5, 3], background_audit=True)
     runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
     for event, run in runs.items():
         run.train(Script(habits), 2)
-        assert (OWN_COUNT in run.findings) == (event in ("repeat", "join") and not habits), event
+        assert (OWN_COUNT in run.findings) == (event == "join" and not habits), event
         assert not kinds(run, Effect.WAITS), event
 
 
 def test_a_loop_that_counts_is_right_or_unchecked():
     script = Script("by_count")
-    for event, make_run in EVENTS.items():
-        run = make_run()
+    for event in "nothing", "join":
+        run = EVENTS[event]()
         results = run.train(script, 2)
         assert (OWN_COUNT in run.findings) == (event != "nothing"), event
         if event == "nothing":
@@ -236,7 +237,7 @@ def test_a_loop_that_counts_is_right_or_unchecked():
 def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, kind, harmful):
     for event, make_run in EVENTS.items():
         run = make_run()
-        results = run.train(Script(habits), 2)
+        results = run.train(Script(f"declares {habits}"), 2)
         assert kinds(run, Effect.WAITS) == {kind} - {None}, event
         assert kinds(run, Effect.DIFFERENCE) == ({kind} if event in harmful else set()), event
         if event not in harmful:
@@ -331,15 +332,38 @@ def test_a_worker_that_leaves_its_loop_in_an_audit_makes_the_run_skip_no_epoch()
     assert run.train(script, 2) == [[0, 1]] * 2 and kinds(run, Effect.UNCHECKED) == {"other_epoch"}
 
 
-def test_a_main_script_that_stops_after_sitting_out_makes_the_result_unchecked(monkeypatch):
-    findings = []
-    monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: findings.append((effect, kind)))
-    vars(api._script).update(session=sparse_session([]), loop=None)
-    model, loader = nn.Linear(4, 1), DataLoader(torch.randn(32, 4), 8)
-    optimizer = torch.optim.SGD(model.parameters(), 0.05)
-    paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
-    for batch in loader:
-        model(batch).mean().backward()
-        optimizer.step()
-        break
-    assert (Effect.UNCHECKED, "late_stop") in findings
+def counted_steps(session, epochs=1):
+    """Returns the run's step and the samples of each iteration of an undeclared loop."""
+    vars(api._script).update(session=session, loop=None)
+    model, loader, seen = nn.Linear(1, 1), DataLoader(torch.arange(32.0)[:, None], 8), []
+    optimizer = torch.optim.SGD(model.parameters(), 0.001)
+    paceline.prepare(model, optimizer, loader, depends_on_iteration_count=True)
+    for _ in range(epochs):
+        for batch in loader:
+            optimizer.zero_grad()
+            model(batch).mean().backward()
+            optimizer.step()
+            seen.append((session.window.step, batch.flatten().tolist()))
+    return seen
+
+
+def test_the_main_loop_does_not_repeat_a_step_whose_exchange_fails():
+    run = FakeRun(lambda _: [8], aborts={2: 0})
+    (seen,) = run.train(counted_steps, 1)
+    assert [step for step, _ in seen] == [0, 1, 2, 3] and not run.repeated and OWN_COUNT not in run.findings
+
+
+def test_the_next_epoch_trains_the_samples_that_the_last_step_has_missed(monkeypatch):
+    def assignment(backend, step, like):
+        parts = [Part(4, 0, 4), Part(3, 4, 8)] if step == 4 else [Part(step, 0, 8)]
+        return Assignment(step, "synchronous", parts, exchange=backend)
+
+    monkeypatch.setattr(FakeBackend, "assignment", assignment)
+    (seen,) = FakeRun(lambda _: [8]).train(lambda session: counted_steps(session, epochs=2), 1)
+    assert seen[4] == (4, [0, 1, 2, 3, 28, 29, 30, 31])
+
+
+def test_the_counter_of_a_successor_is_in_doubt(monkeypatch):
+    monkeypatch.setattr(Settings, "is_main_now", property(lambda _: True))
+    counted_steps(session := sparse_session(range(4), rank=1))
+    assert "successor's counter may differ" in session.backend.findings[OWN_COUNT]

@@ -8,7 +8,6 @@ import pytest
 import torch
 from fake_run import FakeRun, SparseBackend, sparse_session
 from paceline._adapters.loops import LoaderLoop
-from paceline._base import saving
 from paceline._engines.policy import PolicyBackend
 from paceline._state import instances
 from paceline._state.averages import Averages
@@ -94,30 +93,6 @@ def test_a_script_without_private_state_gets_no_warning_if_the_main_worker_skips
         model(batch).mean().backward()
         optimizer.step()
     assert kinds == []
-
-
-@pytest.mark.parametrize("saves", [False, True])
-@pytest.mark.parametrize(
-    "steps, died_in, has_gap", [([0, 1, 2], None, False), ([0, 2], None, True), ([1, 2], 1, False), ([2], 1, True)]
-)
-def test_steps_without_the_main_worker_are_a_doubt_if_its_loop_saves(
-    monkeypatch, tmp_path, steps, died_in, has_gap, saves
-):
-    kinds, session, words = [], sparse_session(steps), memoryview(bytearray(saving.StatusBoard.BYTES)).cast("q")
-    if died_in:
-        saving.StatusBoard(words, is_main=True).publish(saving.LoopPosition(0, died_in))
-    board = saving.StatusBoard(words, is_main=True)
-    monkeypatch.setattr(saving, "board", lambda: board)
-    monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
-    session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
-    session.configure(depends_on_iteration_count=False)
-    LoaderLoop(session, loader := torch.utils.data.DataLoader(torch.ones(24, 4), 8), 1)
-    for batch in loader:
-        model(batch).mean().backward()
-        optimizer.step()
-        if saves:
-            board.save({}, tmp_path / "model.pt", session.position)
-    assert ("missed_saves" in kinds) == (saves and has_gap)
 
 
 def test_a_copy_of_a_registered_average_counts_from_its_first_update():

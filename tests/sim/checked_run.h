@@ -43,6 +43,8 @@ namespace lockstep {
 //  (15) The run is hardly slower than its main worker alone. Only a FleetCheck tests this.
 //  (16) See the RollbackChecker.
 //  (18) A long run is nearly as fast as the best fixed plan. Only check_long_fleet() tests this.
+//  (22) A main script skips no step. If its loop may count, it also repeats none and gets no extra
+//       one. A script that starts again may begin at any step, and a successor is exempt.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 
 // Trains the learner's model, and checks only the invariants about leaders.

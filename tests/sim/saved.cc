@@ -83,7 +83,7 @@ PACELINE_STRUCT(lockstep::Program, global_batch, min_part, grain, steps, epoch_s
                 names_last_step, breaks_after, breaks_in_step, exchanges, skips_every, skips_alone,
                 fails, garbage, spike_every, spike, hang, slow_load, is_slow_load_busy, validation,
                 copy, padding, multiple, sets_seed, validates_every, main_stops_at,
-                can_add_dry_runs, effort, has_single_samples)
+                can_add_dry_runs, effort, has_single_samples, may_count)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults,
                 group_forming)

@@ -102,9 +102,18 @@ TEST_F(TakeoverTest, IgnoresAWorkerOfTheParameterServer) {
 
 TEST_F(TakeoverTest, WaitsOnlyBrieflyForAMachineThatStillCountsAsPresent) {
   take_over(true);
-  enroll(1);
+  enroll(0);
   enroll(2);
   EXPECT_EQ(first_step_or_end(), seconds(2));
+}
+
+TEST_F(TakeoverTest, WaitsForTheMainWorkerUntilItsMachineIsLost) {
+  take_over(true);
+  enroll(1);
+  enroll(2);
+  EXPECT_EQ(first_step_or_end(seconds(10)), seconds(10));
+  step(core::MachinesChanged{machines(false)});
+  EXPECT_TRUE(coordinator_->stats().training);
 }
 
 TEST_F(TakeoverTest, FailsIfTheScriptsHaveEndedAndNobodyHasTheirModel) {

@@ -124,7 +124,7 @@ void Training::wind_down(StopMode stop_mode) {
   if (stop_mode == StopMode::Cancel) rounds_.cancel();
 }
 
-// While the main worker catches up, the others are a few steps ahead of it.
+// A main script that has started again may end before it has got the run's replica.
 void Training::note_early_end() {
   const Member& main = run_.roster.at(run_.roster.main());
   const std::uint64_t step = main.report->position.step;
@@ -188,7 +188,8 @@ void Training::close_rounds() {
 // Goes on without the workers whose deadline has passed (membership/stragglers.h), unless the
 // script or the user forbids that. Returns true if a worker has become late.
 bool Training::mark_stragglers_late() {
-  const std::optional<Wait> wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
+  std::optional<Wait> wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
+  if (wait && wait->awaited.contains(run_.roster.main())) wait.reset();  // It runs each step.
   if (!stragglers_.is_overdue(wait)) return false;
   if (wait->ready.empty() || !run_.findings.allow_taking_over()) return false;
   rounds_.lose_work();

@@ -21,7 +21,7 @@ Activity next_activity(const Plan& plan, std::span<const Candidate> candidates, 
 bool needs_trial(const Plan& plan, std::span<const Candidate> candidates) {
   if (plan.mode == protocol::Mode::Alone) return false;
   return std::ranges::any_of(candidates, [&](const Candidate& worker) {
-    return worker.is_on_trial && plan.shares.contains(worker.id);
+    return worker.is_on_trial && plan.trains(worker.id);
   });
 }
 

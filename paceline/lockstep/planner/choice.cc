@@ -34,7 +34,7 @@ Candidates helpful_workers(const Estimator& estimator) {
   const std::uint64_t global_batch = estimator.input.batch.samples;
   const auto speed = [&](const Candidate& worker) {
     const bool is_known = worker.time && 4 * worker.largest_part >= global_batch;
-    return is_known ? estimator.alone / worker.time->of(global_batch) : 1;
+    return is_known && !worker.is_main ? estimator.fastest / worker.time->of(global_batch) : 1;
   };
   const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kMinSpeed; };
   Candidates workers = estimator.all;

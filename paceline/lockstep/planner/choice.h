@@ -7,11 +7,12 @@
 // This file chooses how a script trains: with which workers, shares and compression.
 //
 // Invariants: (1) a plan has a worker, and only candidates have shares; (2) its shares add up to
-// its steps' batches; (3) several workers merge if, and only if, the user asks.
+// its steps' batches; (3) several workers merge if, and only if, the user asks; (4) the main worker
+// has a share if it is a candidate.
 namespace paceline::lockstep {
 
 // Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It
-// returns null if the workers together cannot compute a batch.
+// returns null if the workers cannot compute a batch that way.
 std::optional<Plan> choose(const PlannerInput& input, std::span<const Candidate> candidates,
                            const Plan& current);
 

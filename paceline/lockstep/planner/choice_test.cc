@@ -120,12 +120,10 @@ TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
   EXPECT_EQ(chosen().mode, Mode::Alone);
 }
 
-TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
+TEST_F(Choice, OnlyTheMainWorkerTrainsAloneEvenIfAFarOneIsFaster) {
   add(1);
   add(2, 0, 10);
-  input.epoch_steps = 1000;
-  EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
-  input.epoch_steps = 20;
+  workers[0].is_main = true;
   EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{0}, 16)));
 }
 

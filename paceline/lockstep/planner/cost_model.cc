@@ -12,20 +12,11 @@ constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is me
 // Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
 constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
 
-// Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
-// main worker that is idle needs one after each epoch.
-double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_copy) {
-  const PlannerInput& input = estimator.input;
-  const auto from_nearest = [&](const auto& holds) {
-    const auto source = std::ranges::find_if(estimator.all, holds);
-    if (source == estimator.all.end() || !source->is_remote) return 0.0;
-    return source->link.seconds(kReplicaOverModel * input.float32_bytes);
-  };
-  const auto trains = [&](const Candidate& worker) { return plan.shares.contains(worker.id); };
-  const double now = needs_copy ? from_nearest(&Candidate::has_weights) : 0;
-  if (estimator.all.front().is_remote) return now;
-  const double epochs = input.epoch_steps > 0 ? input.steps_left / real(input.epoch_steps) : 1;
-  return now + std::ceil(epochs) * from_nearest(trains);
+// Returns the seconds in which a whole replica comes from another host.
+double fetch_seconds(const Estimator& estimator) {
+  const auto source = std::ranges::find_if(estimator.all, &Candidate::has_weights);
+  if (source == estimator.all.end() || !source->is_remote) return 0;
+  return source->link.seconds(kReplicaOverModel * estimator.input.float32_bytes);
 }
 
 // Guesses the seconds of a batch before any worker is properly measured. A single step includes the
@@ -45,21 +36,36 @@ std::uint64_t small_part(const sync::Batching& batch, const Candidates& all) {
   return has_room ? part : batch.min_part;
 }
 
+// Gives the first worker a small part, and divides the rest among the others.
+std::optional<sync::Shares> divide_around_first(sync::Batching batch, std::uint64_t part,
+                                                std::span<const sync::Capability> workers) {
+  if (batch.samples < part + batch.min_part || workers.front().capacity < part) return std::nullopt;
+  batch.samples -= part;
+  std::optional<sync::Shares> shares = sync::divide(batch, workers.subspan(1));
+  if (!shares) return std::nullopt;
+  shares->samples.insert(shares->samples.begin(), part);
+  shares->seconds = sync::step_seconds(shares->samples, workers);
+  return shares;
+}
+
 }  // namespace
 
 Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candidates)
     : input(given),
-      alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
+      fastest(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
+      alone(fastest),
       all(candidates.begin(), candidates.end()) {
   // Probes of equal links can differ by a factor of two. So the order treats similar links as
   // equal. Otherwise a slow worker with a lucky probe would come before a fast one.
   double best = HUGE_VAL;
   for (const Candidate& worker : all) {
     if (worker.is_remote) best = std::min(best, std::max(worker.link.seconds_per_byte, 1e-12));
+    if (worker.is_main) alone = std::max(fastest, time_of(worker).of(input.batch.samples));
   }
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
     const double ratio = std::max(1.0, worker.link.seconds_per_byte / best);
-    return std::tuple(worker.is_remote, std::floor(std::log(ratio) / std::log(kFarSlower)),
+    return std::tuple(!worker.is_main, worker.is_remote,
+                      std::floor(std::log(ratio) / std::log(kFarSlower)),
                       time_of(worker).of(input.batch.samples), worker.id);
   });
 }
@@ -70,14 +76,14 @@ Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candi
 sync::StepTime Estimator::time_of(const Candidate& worker) const {
   const std::uint64_t global_batch = input.batch.samples;
   if (!worker.time) {
-    const bool is_faster = worker.bound && kFarSlower * worker.bound->of(global_batch) < alone;
-    return is_faster ? *worker.bound : sync::StepTime{0, alone / real(global_batch)};
+    const bool is_faster = worker.bound && kFarSlower * worker.bound->of(global_batch) < fastest;
+    return is_faster ? *worker.bound : sync::StepTime{0, fastest / real(global_batch)};
   }
   const std::uint64_t part = worker.largest_part;
-  if (part == 0 || part >= global_batch || worker.time->of(global_batch) >= alone)
+  if (part == 0 || part >= global_batch || worker.time->of(global_batch) >= fastest)
     return *worker.time;
   const double known = worker.time->of(part);
-  const double slope = std::min((alone - known) / real(global_batch - part), known / real(part));
+  const double slope = std::min((fastest - known) / real(global_batch - part), known / real(part));
   return {known - slope * real(part), slope};
 }
 
@@ -157,7 +163,7 @@ double CostModel::change_seconds(const Plan& plan) const {
       resizing = std::max(resizing, worker.time->of(input_.batch.min_part));
     if (models > 0) copies += worker.link.seconds(models * input_.float32_bytes);
   }
-  copies += fetch_seconds(estimator_, plan, copies > 0);
+  if (copies > 0) copies += fetch_seconds(estimator_);
   return copies + resizing + regroup_seconds(plan);
 }
 
@@ -206,12 +212,14 @@ bool CostModel::split(Plan& plan, std::span<const Candidate> workers, Participat
     if (traffic) time.fixed += estimator_.overhead(worker, *traffic);
     abilities.push_back({time, worker.capacity});
   }
-  const std::optional<sync::Shares> shares = sync::divide(input_.batch, abilities);
+  const std::uint64_t small = small_part(input_.batch, estimator_.all);
+  std::optional<sync::Shares> shares = sync::divide(input_.batch, abilities);
+  if (shares && workers.front().is_main && shares->samples.front() == 0)
+    shares = divide_around_first(input_.batch, small, abilities);
   if (!shares) return false;
   for (std::size_t w = 0; w < workers.size(); ++w) {
     if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];
   }
-  const std::uint64_t small = small_part(input_.batch, estimator_.all);
   const auto share_of = [](const auto& entry) { return entry.second; };
   for (const Candidate& worker : workers) {
     if (participation == Participation::Useful || plan.shares.contains(worker.id)) continue;
@@ -262,7 +270,7 @@ void CostModel::begin_trial(Plan& plan) const {
   const std::uint64_t min_part = small_part(input_.batch, estimator_.all);
   std::map<WorkerId, std::uint64_t> shares;
   std::uint64_t left = global_batch_;
-  const double deadline = (compute(plan) + estimator_.alone) / 2;
+  const double deadline = (compute(plan) + estimator_.fastest) / 2;
   for (const Candidate& worker : newcomers) {
     const double fits =
         worker.bound ? (deadline - worker.bound->fixed) / worker.bound->per_sample : 0;

@@ -4,7 +4,7 @@
 
 #include "paceline/lockstep/planner/planner_input.h"
 
-// A cost model estimates how much sooner a plan reaches the result of the fastest worker alone.
+// A cost model estimates how much sooner a plan reaches the result of the main worker alone.
 // docs/explanation/speedup.md says how the benchmarks measure that.
 namespace paceline::lockstep {
 
@@ -28,8 +28,9 @@ struct Estimator {
 
   const PlannerInput& input;
   Participation participation = input.user.participation();
-  double alone;    // Seconds of a whole batch on the fastest worker.
-  Candidates all;  // The workers with the best links come first, and among them the fastest.
+  double fastest;  // Seconds of a whole batch on the fastest worker.
+  double alone;    // The same on the main worker, if it is a candidate.
+  Candidates all;  // The main worker is first. The best links follow, and among them the fastest.
 };
 
 // Makes and rates the plans of one mode. modes.cc has the implementations.
@@ -66,7 +67,7 @@ class CostModel {
   double busy_seconds(const Plan& plan, const Candidate& worker) const;  // in a step
   double regroup_seconds(const Plan& plan) const;
   double after_changes(const Plan& plan, double speedup) const;
-  // Gives out the shares of an empty plan. It fails unless at least two workers get a part.
+  // Gives out the shares of an empty plan. It fails unless the main worker and another get a part.
   bool split(Plan& plan, std::span<const Candidate> workers, Participation participation,
              std::optional<Traffic> traffic = {}) const;
   Plan with_old_sizes(Plan plan) const;

@@ -19,7 +19,7 @@ struct TimedSteps {
 // be wrong, for example if workers compete for cores, or if it has never seen a whole step.
 //
 // While shared steps are clearly faster than timed whole steps, nothing happens. Otherwise the
-// fastest worker makes a few whole steps, and the workers then share a few. The faster way stays.
+// main worker makes a few whole steps, and the workers then share a few. The faster way stays.
 //
 // The run tries the other way again after a pause. Each pause is twice as long as the one before,
 // and many times as long as the try costs. So the tries hardly matter in a long run.
@@ -27,7 +27,7 @@ struct TimedSteps {
 // The class has no clock, and knows nothing about workers. All numbers are in seconds.
 class GainCheck {
  public:
-  // The time of a whole step on the fastest worker.
+  // The time of a whole step on the main worker.
   struct Alone {
     double estimated = 0;
     std::optional<double> timed = {};

@@ -60,23 +60,18 @@ class AloneModel final : public CostModel {
  public:
   using CostModel::CostModel;
 
-  // Returns at most one plan. It prefers the main worker unless another one is clearly faster,
-  // because the main script needs the model to validate and save.
+  // Returns at most one plan. Another worker trains only if the main worker is no candidate.
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    std::optional<std::pair<double, Plan>> best;
+    std::vector<Plan> plans;
     for (const Candidate& worker : workers) {
-      if (worker.capacity < global_batch_) continue;
+      if (worker.capacity < global_batch_ || (workers.front().is_main && !worker.is_main)) continue;
       Plan plan{.mode = Mode::Alone, .shares = {{worker.id, global_batch_}}};
       const double steps = std::clamp(kAloneRound / compute(plan), 1.0, 1000.0);
       // An unknown step may be long, and a machine that joins waits for the open rounds.
       plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
-      const bool is_known =
-          worker.is_main ? worker.time || worker.has_weights : !worker.is_on_trial;
-      const double trust = is_known ? 1 : worker.time ? 0.95 : 0.5;
-      const double merit = score(plan) * (worker.is_main ? kMinGain : 1) * trust;
-      if (!best || merit > best->first) best = {merit, std::move(plan)};
+      if (plans.empty() || score(plan) > score(plans.front())) plans = {plan};
     }
-    return best ? std::vector{best->second} : std::vector<Plan>();
+    return plans;
   }
 
   std::optional<Plan> renew(Plan) const override { return std::nullopt; }

@@ -28,7 +28,7 @@ inline Traffic traffic_of(protocol::Mode mode) {
 // Who computes what in a round. The Activity says why (activity.h).
 struct Plan {
   protocol::Mode mode = protocol::Mode::Alone;
-  // Each worker's positions in a step.
+  // Each worker's positions in a step. Only a main worker that cannot train has 0.
   std::map<WorkerId, std::uint64_t> shares;
   std::uint64_t steps = 1;  // Maximum number of steps in a round.
   Encoding encoding = {};
@@ -41,6 +41,7 @@ struct Plan {
     for (const auto& [worker, share] : shares) found.push_back(worker);
     return found;
   }
+  bool trains(WorkerId worker) const { return shares.contains(worker) && shares.at(worker) > 0; }
   bool suits_collective() const { return mode == protocol::Mode::Synchronous; }
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const {

@@ -72,8 +72,7 @@ void Run::start_scheduled(NodeId worker, Site site) {
                                 .tensors = learner_.tensors(),
                                 .global_batch = workload_.global_batch,
                                 .capacity = workload_.global_batch,
-                                .last_step = workload_.steps,
-                                .auditing = {.may_count = true}};
+                                .last_step = workload_.steps};
   processes_[pid].script = std::make_unique<Script>(
       Script::Options{.id = {worker.index},
                       .enroll = enroll,

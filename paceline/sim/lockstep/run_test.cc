@@ -110,8 +110,6 @@ TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
 TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.lockstep->mode, Mode::Alone);
   EXPECT_EQ(run(with_slowdowns({1, 120})).steps[1], 2U) << "two steps measure a worker";
-  // Nothing is known before the first step, so that step is mostly the slow first worker's.
-  EXPECT_LT(run(with_slowdowns({50, 1})).seconds, 1.25 * 300 * kBatch);
 
   lockstep::Setup far = with_slowdowns({1, 1});
   far.run.workers = 1;
@@ -197,14 +195,10 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
   EXPECT_EQ(stats.lockstep->speedup, std::nullopt);
 }
 
-// A very slow first worker trains the two steps of the first audit, because nothing is known yet.
 TEST(Lockstep, AnAuditWaitsForNoVerySlowWorker) {
-  for (const auto& [slowdowns, max_ratio] :
-       {std::pair(std::vector<double>{1, 50}, 1.03), {{50, 1}, 1.4}}) {
-    lockstep::Setup setup = with_slowdowns(slowdowns);
-    setup.program.multiple = 1;
-    EXPECT_LT(run(setup).seconds, max_ratio * 300 * kBatch);
-  }
+  lockstep::Setup setup = with_slowdowns({1, 50});
+  setup.program.multiple = 1;
+  EXPECT_LT(run(setup).seconds, 1.03 * 300 * kBatch);
 }
 
 TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
@@ -218,23 +212,36 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
   EXPECT_GT(outcome.steps[1], 300U);
 }
 
-TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
-  for (const auto& [slowdown, trusts_all] : {std::pair(30.0, false), {10.0, true}}) {
+bool says(const Outcome& outcome, std::string_view text) {
+  return std::ranges::any_of(
+      outcome.log, [&](const std::string& line) { return line.find(text) != std::string::npos; });
+}
+
+TEST(Lockstep, ASlowMainWorkerGetsTheSmallestPartOfEachStepAndTheRunNamesAFasterWay) {
+  for (const double slowdown : {20.0, 100.0}) {
     lockstep::Setup setup = with_slowdowns({slowdown, 1});
-    setup.program.global_batch = 128;
     setup.program.multiple = 1;
     setup.run.workers = 1;
-    setup.cluster.speeds[0].fixed = from_seconds(0.99 * kBatch * slowdown);
     setup.cluster.hosts.resize(2);
-    setup.cluster.agent.trusts_all = trusts_all;
     const Outcome outcome = run(setup, {.keep_log = true});
     EXPECT_EQ(outcome.failure, "");
-    EXPECT_LT(outcome.steps[0], trusts_all ? 15U : 8U);
-    const auto says_so = [](const std::string& line) {
-      return line.find("they decide the weights") != std::string::npos;
-    };
-    EXPECT_EQ(std::ranges::any_of(outcome.log, says_so), !trusts_all);
+    EXPECT_EQ(outcome.steps[0], 300U);
+    EXPECT_TRUE(outcome.shares[0] == 1 || outcome.shares[0] == 2) << outcome.shares[0];
+    EXPECT_EQ(says(outcome, "or add -np 0"), slowdown == 100);
   }
+}
+
+TEST(Lockstep, AMainWorkerWithoutTheMemoryForAWholeBatchRunsEachStepWithoutAPart) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.program.min_part = 17;
+  setup.capacities = {17, 32};
+  setup.run.workers = 1;
+  setup.cluster.hosts.resize(2);
+  setup.cluster.agent.trusts_all = false;
+  const Outcome outcome = run(setup, {.keep_log = true});
+  EXPECT_EQ(outcome.failure, "");
+  EXPECT_EQ(outcome.steps[0], 300U);
+  EXPECT_TRUE(says(outcome, "they decide the weights"));
 }
 
 TEST(Lockstep, AFirstMachineWithoutWorkersAwaitsAnotherUntilItsDeadline) {
@@ -269,7 +276,7 @@ TEST(Lockstep, NamesAWorkerThatComputesGarbageAndRemovesItIfItGoesOn) {
           ASSERT_EQ(outcome.stats.alerts.size(), steps == 1 ? 1U : 3U);
           EXPECT_EQ(outcome.stats.alerts.back().worker.value, bad);
           EXPECT_EQ(outcome.stats.failures.size(), steps > 1 && bad > 0 ? 1U : 0U);
-          EXPECT_EQ(outcome.steps[bad]<40, steps> 1);
+          EXPECT_EQ(outcome.steps[bad] >= 40, steps == 1 || bad == 0);
         }
       }
     }
@@ -292,7 +299,7 @@ TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
   for (const auto& [workers, hung] : {std::pair(1U, 0U), {3U, 0U}, {3U, 1U}}) {
     lockstep::Setup setup = with_slowdowns(std::vector<double>(workers, 1));
     setup.program.hang = {.worker = hung, .step = 37};
-    setup.program.steps = setup.program.epoch_steps = 900;  // The others train on meanwhile.
+    setup.program.steps = setup.program.epoch_steps = 900;
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     ASSERT_EQ(outcome.stats.alerts.size(), 1U);
@@ -300,7 +307,7 @@ TEST(Lockstep, RestartsAWorkerThatHangsAndTrainsNothingTwice) {
     ASSERT_EQ(outcome.stats.failures.size(), 1U);
     EXPECT_EQ(outcome.stats.failures[0].cause, core::FailureCause::Hang);
     EXPECT_EQ(outcome.stats.samples.again.worker, 0U);
-    EXPECT_LT(outcome.seconds, 900 * kBatch / workers + 35.0 / workers + 3);
+    EXPECT_LT(outcome.seconds, 900 * kBatch / workers + (hung == 0 ? 35.0 : 35.0 / workers) + 3);
     EXPECT_GT(outcome.steps[hung], 200U);
     EXPECT_LE(outcome.steps[hung], 901U);
   }

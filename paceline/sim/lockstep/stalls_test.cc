@@ -83,14 +83,22 @@ TEST(Stalls, KeepTheirRealLengthIfTheCoordinatorFreezesToo) {
   EXPECT_NEAR(to_seconds(run_exactly(setup).stats.workers[1].late.away), 18, 0.2);
 }
 
-TEST(Stalls, ALateMainWorkerStillMakesEveryStep) {
-  for (const std::uint32_t workers : {2U, 3U}) {
-    for (const int length : {3, 14}) {
-      const Outcome outcome = run_exactly(frozen(equal(workers), 0, seconds(length)));
-      EXPECT_EQ(outcome.steps[0], 240U + 1);  // One step is aborted.
-      EXPECT_GT(outcome.stats.workers[0].late.replayed_steps, 10U);
-    }
-  }
+TEST(Stalls, TheRunWaitsForTheMainWorker) {
+  const Outcome outcome = run_exactly(frozen(equal(3), 0, seconds(14)));
+  EXPECT_EQ(outcome.steps[0], 240U);
+  EXPECT_TRUE(outcome.stats.lockstep->stalls.empty());
+}
+
+TEST(Stalls, ALoopThatMayCountRepeatsNoStepAndLaterStepsTrainTheMissingSamples) {
+  lockstep::Setup setup = frozen(equal(3), 1, seconds(5));
+  setup.program.may_count = setup.program.counts = true;
+  const Outcome outcome = run(setup);
+  EXPECT_EQ(outcome.failure, "");
+  EXPECT_EQ(outcome.steps[0], 240U);
+  EXPECT_EQ(outcome.stats.lockstep->stalls.size(), 1U);
+  EXPECT_EQ(outcome.stats.samples.applied, 240U);
+  EXPECT_THAT(outcome.stats.lockstep->differences,
+              ::testing::ElementsAre(::testing::Field(&core::Difference::kind, "incomplete_step")));
 }
 
 TEST(Stalls, AStepThatIsLongForEverybodyIsNone) {
@@ -131,12 +139,6 @@ TEST(Stalls, AMachineJoinsWhileTheOthersTrain) {
     EXPECT_EQ(outcome.stats.workers.back().late.copies, 1U);
     EXPECT_GT(outcome.shares.back(), 0U);
   }
-}
-
-TEST(Stalls, TheJournalHasTheMeansOfAggregators) {
-  const Outcome outcome = run_exactly(frozen(on_hosts(5, 25'000'000), 0, seconds(3)));
-  EXPECT_GT(outcome.stats.workers[0].late.replayed_steps, 10U);
-  EXPECT_EQ(outcome.stats.workers[0].late.copies, 0U);
 }
 
 TEST(Stalls, AFrozenHostHoldsUpNobodyWithItsAggregator) {

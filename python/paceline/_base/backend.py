@@ -254,7 +254,6 @@ class Reason(enum.Enum):
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
     AUDIT = enum.auto()  # The worker computes a background audit, which runs outside the training steps.
     CALIBRATE = enum.auto()  # The worker only times the tasks, which also warms it up.
-    IDLE = enum.auto()  # The plan leaves out this main worker. The rule tells it how small a dummy batch may be.
 
 
 class Pause(NamedTuple):
@@ -263,7 +262,7 @@ class Pause(NamedTuple):
     reason: Reason
     step: int  # The replica's next step.
     run_epoch: int = 0  # The run's epoch, with BEHIND.
-    rule: PartRule = PartRule()  # With AUDIT, CALIBRATE and IDLE.
+    rule: PartRule = PartRule()  # With AUDIT and CALIBRATE.
     audit: Audit = Audit()  # With AUDIT. CALIBRATE sets only its tasks.
 
 

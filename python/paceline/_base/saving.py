@@ -45,10 +45,6 @@ class LoopPosition(NamedTuple):
     epoch: int
     step: int
 
-    @property
-    def is_in_step(self) -> bool:
-        return self.epoch >= 0 and 0 <= self.step < AFTER_LOOP
-
 
 @contextlib.contextmanager
 def draft(path: str | pathlib.Path) -> Iterator[str]:
@@ -137,15 +133,11 @@ class StatusBoard:
     sleep: Callable[[float], object] = time.sleep
     expects_main: bool = True  # Whether the first main worker starts on this machine.
     _saves: tuple[LoopPosition | None, dict[str, int]] = (None, {})  # Number of saves of each path at this position.
-    # Last position of the main process that this one has replaced, if that one had begun to train.
-    predecessor: LoopPosition | None = None
 
     BYTES = 8 * (4 + _SLOTS)
 
     def __post_init__(self) -> None:
         if self.is_main:
-            has_trained = self.words[0] > 0 and self.words[1] >= 0
-            self.predecessor = LoopPosition(self.words[1], self.words[2]) if has_trained else None
             self.words.cast("B")[:] = bytes(self.BYTES)
             self.publish(LoopPosition(-1, AFTER_LOOP))
             self.words[0] = os.getpid()
@@ -154,11 +146,6 @@ class StatusBoard:
     def has_main(self) -> bool:
         """Whether the main worker runs on this machine."""
         return is_alive(self.words[0])
-
-    @property
-    def has_saved_in_step(self) -> bool:
-        """Whether this worker's last save was inside an epoch's loop."""
-        return self._saves[0] is not None and self._saves[0].is_in_step
 
     def follow(self, is_main: bool) -> None:
         """The run may have made this worker the main one, or have replaced it."""

@@ -43,7 +43,7 @@ from paceline._worker import Action, BaseRole, LockstepWorker, MergeKind, Outcom
 
 _SNAPSHOTS = (Action.SNAPSHOT, Action.BRIEF_SNAPSHOT, Action.RESULT_SNAPSHOT)
 # Pauses in which the worker has a job besides training.
-_JOBS = {Action.AUDIT: Reason.AUDIT, Action.CALIBRATE: Reason.CALIBRATE, Action.IDLE: Reason.IDLE}
+_JOBS = {Action.AUDIT: Reason.AUDIT, Action.CALIBRATE: Reason.CALIBRATE}
 _REASONS = {Action.RETURN: Reason.COMPLETE, Action.BEHIND: Reason.BEHIND, Action.RESTORE: Reason.RESTORED}
 _PRECISIONS = {torch.float16: Precision.FLOAT16, torch.bfloat16: Precision.BFLOAT16, torch.float32: Precision.FLOAT32}
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.

@@ -71,6 +71,8 @@ class Cursor:
         self.rule = PartRule()
         # Whether the script asks where its windows end, and does not count their batches.
         self.follows_windows = False
+        # The batches of the last complete epoch, by its number. Its backlog may move into the next epoch.
+        self._last_epochs: dict[int, Sequence[Any]] = {}
         self.audits = AuditWindows(self)
         self._is_attached = False
 
@@ -187,8 +189,10 @@ class Cursor:
                 self.audits.drop_dry_runs()
                 self._apply_rule(answer.rule)
                 return answer
-            if answer.reason in (Reason.AUDIT, Reason.CALIBRATE, Reason.IDLE):
-                self._become_idle(answer)
+            if answer.reason in (Reason.AUDIT, Reason.CALIBRATE):
+                self._apply_rule(answer.rule)
+                kind = Kind.CALIBRATION if answer.reason is Reason.CALIBRATE else Kind.DRY_AUDIT_PASS
+                self.audits.begin_dry_runs(answer.audit, kind)
                 return self._next_assignment(may_read)
             self._apply_pause(answer)
             has_reached_sync_step = sync_step and sync_step <= self.progress.step
@@ -210,14 +214,6 @@ class Cursor:
             self._catch_up()
         self.is_in_epoch = False
         return None
-
-    def _become_idle(self, pause: Pause) -> None:
-        self._apply_rule(pause.rule)
-        if pause.reason is Reason.IDLE:
-            self.audits.cancel()
-        else:
-            kind = Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_AUDIT_PASS
-            self.audits.begin_dry_runs(pause.audit, kind)
 
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
@@ -383,7 +379,7 @@ class Cursor:
             return self.setup.order.window(progress.run_start + run_step - progress.epoch_start)
         epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self.setup.epoch_steps)
         if epochs and self.setup.order.run_seed is None:
-            return []  # The script has left that epoch early.
+            return self._last_epochs.get(progress.epoch + epochs, [])[index * count : (index + 1) * count]
         return self.setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
 
     # ---- other windows, and reading ahead ----
@@ -480,6 +476,8 @@ class Cursor:
         if isinstance(self.setup.order, Stream):
             start = progress.epoch_start + self._leave_stream(self.setup.order)
         elif self.setup.order and progress.step > progress.epoch_start:
+            if self.backend.replicates and progress.step - progress.epoch_start == self.setup.epoch_steps:
+                self._last_epochs = {progress.epoch: self.setup.order.batches(progress.epoch)}
             self.setup.order.advance(progress.epoch)
         progress.epoch, progress.epoch_start = epoch, start
         for schedule in self._replica.schedules:

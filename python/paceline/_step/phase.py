@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from paceline._base import saving
 from paceline._base.backend import Backend
 from paceline._state.replica import Replica
 from paceline._step.cursor import Cursor
@@ -19,7 +18,6 @@ from paceline._step.watchers.forward_writes import ForwardWrites
 from paceline._step.watchers.frequency_scaling import FrequencyScaling
 from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
-from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.server_fit import ServerFit
 from paceline._step.watchers.shared_rate import SharedRate
@@ -65,9 +63,6 @@ class OpenPhase:
         else:
             self.watchers += [self.step_hooks, SummedLosses(setup, self.gradients, self.losses)]
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
-        board = saving.board() if setup.has_own_loop else None
-        if board:
-            self.watchers.append(MissedSaves(backend, board))
         cursor.attach(setup, backend, replica)
 
     def new_step(self, window: Window) -> Step:

@@ -43,7 +43,8 @@ class Step:
     other changes, such as those of batch norm's statistics.
 
     A failed step usually aborts, and the run repeats it. But nothing can undo an update, so the first update makes the
-    step irreversible. An irreversible step commits even if it fails, and the run trains its samples later.
+    step irreversible. An irreversible step commits even if it fails, and the run trains its samples later. So does
+    a failed step of a main loop that may count its iterations.
     """
 
     def __init__(
@@ -63,6 +64,8 @@ class Step:
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
         self._suppressed_updates = 0  # Optimizer calls in iterations that must not update.
         self._is_irreversible = window.start is not Start.REPEATABLE
+        may_count = setup.has_own_loop and setup.depends_on_iteration_count
+        self._counts_if_failed = may_count and setup.settings.is_main_now
         self._has_failed: bool | None = None  # Outcome of a step that has ended.
         self._exchange = window.assignment.exchange if window.assignment else None
         # A group without samples in this step pushes too, because the others may need its learning rate.
@@ -82,7 +85,8 @@ class Step:
     @property
     def is_aborted(self) -> bool:
         """Whether the run repeats this step. That is known from the failed exchange on."""
-        return not self._is_irreversible and self.is_failed
+        may_abort = self.needs_whole_repeat or not self._counts_if_failed
+        return may_abort and not self._is_irreversible and self.is_failed
 
     @property
     def needs_whole_repeat(self) -> bool:

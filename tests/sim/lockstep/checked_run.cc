@@ -74,11 +74,13 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   struct Record {
     TestScript* script = nullptr;
     bool is_main = false;
+    bool has_changed_role = false;
     bool is_promoted_late = false;  // It has become the main script after its end.
     bool has_thrown = false;
     bool is_interrupted = false;
     bool is_killed = false;  // by a fault
     bool is_told_to_leave = false;
+    std::optional<std::uint64_t> loop_step = {};  // The main loop's next step, if it is known.
   };
 
   // A host that has missed the end, or has lost its majority, waits for the others.
@@ -211,7 +213,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     running_ = pid;
     if (checker_ && host_checker_.is_forked()) checker_->forget_ids();
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
-      process.is_main = main->is_main;
+      process.has_changed_role |= std::exchange(process.is_main, main->is_main) != main->is_main;
       process.is_promoted_late = process.script->has_ended();
       if (process.is_promoted_late) {
         ended(false);
@@ -285,6 +287,26 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     fail(checker_->see_step(position));
   }
 
+  bool is_main() override { return records_[running_].is_main; }
+
+  void iterated(const paceline::lockstep::Assignment& assignment) override {
+    if (!is_main()) return;
+    if (assignment.is_extra && setup_.program.may_count)
+      fail("invariant 22: the main loop runs an extra step");
+    check_main_loop(assignment.step);
+    records_[running_].loop_step = assignment.step + (assignment.is_extra ? 0 : 1);
+  }
+
+  // A main script that starts again begins at any step. The first one begins at step 0.
+  void check_main_loop(std::uint64_t step) {
+    const bool is_successor = node_of(running_).index > 0 || records_[running_].has_changed_role;
+    if (checker_ == nullptr || host_checker_.is_forked() || is_successor) return;
+    const bool is_first =
+        !std::exchange(has_main_begun_, true) && !checker_->has_faults() && !setup_.program.fails;
+    const std::uint64_t expected = records_[running_].loop_step.value_or(is_first ? 0 : step);
+    fail(checker_->see_main_loop(expected, step));
+  }
+
   // The run may go on without a script that it cannot reach, and later overwrite that script's
   // steps. It also goes back on purpose, to undo corrupt gradients, a spike, or a step that one
   // worker has skipped.
@@ -313,7 +335,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
     if (checker_ && has_failed) checker_->see_exception();
     records_[running_].has_thrown |= has_failed;
-    if (!has_failed && !records_[running_].is_main) return;
+    if (!has_failed && !is_main()) return;
+    if (!has_failed) check_main_loop(records_[running_].script->worker().script().position.step);
     has_main_finished_ |= !has_failed && !records_[running_].is_promoted_late;
     const cluster::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
     world_.plan(world_.now() + kDeathNoticed * static_cast<std::int64_t>(scenario_.seed % 2),
@@ -359,6 +382,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};
   std::optional<core::Stop> stop_;  // Last output of the newest coordinator.
   bool resumes_ = false;
+  bool has_main_begun_ = false;
   bool has_main_finished_ = false;
   Time first_step_ = Time::max();
   std::uint64_t last_step_ = 0;

@@ -307,7 +307,9 @@ class SetupDrawer {
   Duration length_{};  // Rough training time of one worker.
 };
 
-Setup with_transport(Setup setup, std::uint64_t seed) {
+Setup with_variants(Setup setup, std::uint64_t seed) {
+  setup.program.may_count =
+      !setup.program.can_add_dry_runs && Rng(seed).stream("counter").chance(1, 2);
   Rng rng = Rng(seed).stream("transport");
   if (rng.below(5) < 3) return setup;
   setup.run.transport = core::Transport::Collective;
@@ -320,7 +322,7 @@ Setup with_transport(Setup setup, std::uint64_t seed) {
 }  // namespace
 
 Setup draw_setup(std::uint64_t seed) {
-  Setup setup = with_transport(SetupDrawer(seed).draw(), seed);
+  Setup setup = with_variants(SetupDrawer(seed).draw(), seed);
   // Workers that have been idle miss a second training, so corrupt gradients could leave no healthy
   // one.
   const bool trains_twice = seed % 2 == 0 && !setup.program.garbage;
@@ -329,16 +331,14 @@ Setup draw_setup(std::uint64_t seed) {
 }
 
 Setup draw_hosts(std::uint64_t seed) {
-  return with_transport(SetupDrawer(seed).draw_with_hosts(), seed);
+  return with_variants(SetupDrawer(seed).draw_with_hosts(), seed);
 }
 
 Setup draw_reboots(std::uint64_t seed) {
-  return with_transport(SetupDrawer(seed).draw_with_reboots(), seed);
+  return with_variants(SetupDrawer(seed).draw_with_reboots(), seed);
 }
 
-Setup draw_rough(std::uint64_t seed) {
-  return with_transport(SetupDrawer(seed).draw_rough(), seed);
-}
+Setup draw_rough(std::uint64_t seed) { return with_variants(SetupDrawer(seed).draw_rough(), seed); }
 
 std::string describe(const Setup& setup) {
   const Program& program = setup.program;
@@ -349,7 +349,7 @@ std::string describe(const Setup& setup) {
              program.skips_every == 0 ? ""
              : program.skips_alone    ? ", one skips"
                                       : ", all skip",
-             setup.run.merges ? ", merges" : "",
+             program.may_count ? ", may count" : "", setup.run.merges ? ", merges" : "",
              setup.run.merge_steps ? cat(" after ", *setup.run.merge_steps, " steps") : "",
              setup.run.forces_sharing ? ", must share" : "",
              setup.run.must_split ? ", must split" : "",

@@ -31,6 +31,7 @@ Program draw_fleet_program(Rng& rng) {
   program.global_batch = 16U << rng.below(4);
   program.sets_seed = !rng.chance(1, 4);
   program.can_add_dry_runs = rng.chance(1, 2);
+  program.may_count = !program.can_add_dry_runs;
   program.names_last_step = program.can_add_dry_runs || rng.chance(1, 4);
   if (program.can_add_dry_runs && rng.chance(1, 2))
     program.grain = program.global_batch / (4U << rng.below(2));
@@ -54,13 +55,14 @@ double pass_seconds(const Speed& speed, double work) {
 
 using Workers = std::vector<std::size_t>;
 
-// Lists the workers of the plans that can be the best one: the fastest worker, the fastest two, and
-// so on.
+// Lists the workers of the plans that can be the best one: the main worker, that worker with the
+// fastest other one, and so on.
 std::vector<Workers> teams_of(const Setup& fleet) {
   const std::vector<Speed>& speeds = fleet.cluster.speeds;
   Workers all(speeds.size());
   std::iota(all.begin(), all.end(), std::size_t{0});
-  std::ranges::sort(all, {}, [&](std::size_t w) { return pass_seconds(speeds[w], 1); });
+  std::ranges::sort(all.begin() + 1, all.end(), {},
+                    [&](std::size_t w) { return pass_seconds(speeds[w], 1); });
   std::vector<Workers> teams;
   for (auto last = all.begin(); last != all.end(); ++last)
     teams.emplace_back(all.begin(), last + 1);
@@ -73,7 +75,8 @@ std::vector<std::uint64_t> best_shares(const Setup& fleet, const Workers& worker
   Program average = fleet.program;
   average.effort.spread = 0;
   std::vector<std::uint64_t> shares(speeds.size());
-  for (std::uint64_t given = 0; given < average.global_batch; ++given) {
+  shares[0] = average.has_single_samples ? 1 : 2;  // The smallest part of the main worker.
+  for (std::uint64_t given = shares[0]; given < average.global_batch; ++given) {
     ++shares[std::ranges::min(workers, {}, [&](std::size_t w) {
       return pass_seconds(speeds[w], average.work({0, shares[w] + 1}));
     })];
@@ -211,7 +214,8 @@ Setup draw_long_fleet(std::uint64_t seed) {
     program.effort.per_pass = 0;
     program.effort.dummy = 1;
   }
-  const double fastest = pass_seconds(cluster.speeds[teams_of(fleet).front().front()], 1);
+  double fastest = HUGE_VAL;
+  for (const Speed& speed : cluster.speeds) fastest = std::min(fastest, pass_seconds(speed, 1));
   for (Speed& speed : cluster.speeds) {
     if (!rng.chance(1, 3)) continue;
     const double steps = program.effort.cold + log_uniform(rng, 2, 20);
@@ -256,8 +260,7 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   double best = HUGE_VAL;
   for (const Workers& team : teams_of(fleet))
     best = std::min(best, fixed_plan_seconds(fleet, team));
-  const double fastest = fixed_plan_seconds(fleet, teams_of(fleet).front());
-  if (fleet.program.steps < 100 || 1.3 * best > fastest) return outcome;
+  if (fleet.program.steps < 100 || 1.3 * best > alone) return outcome;
   efficiencies_.push_back(outcome.failure.empty() ? best / outcome.seconds : 0);
   return outcome;
 }

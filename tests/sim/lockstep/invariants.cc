@@ -48,12 +48,14 @@ std::string Invariants::see(const protocol::Assign& assign) {
   const std::uint64_t global_batch = setup_.program.global_batch;
   paceline::lockstep::Ranges left_out{{assign.step * global_batch, assign.steps * global_batch}};
   for (const protocol::Range& range : assign.covers) paceline::lockstep::remove(left_out, range);
+  // A suspect's samples displace others in a loop that gets no extra steps.
+  if (setup_.program.may_count && may_drop_pushes()) return {};
   if (assign.is_extra || paceline::lockstep::count_of(left_out) == 0) return {};
   return cat("invariant 6: round ", assign.round, " leaves out a part of its batches");
 }
 
 // A second exchange follows an update, and a skipped step is over before the others know of it.
-bool Invariants::must_be_exact() const {
+bool Invariants::is_repeatable() const {
   return !is_lossy_ && setup_.program.exchanges == 1 && !setup_.program.skips_alone;
 }
 
@@ -61,6 +63,16 @@ std::string Invariants::see_step(const protocol::Position& position) {
   max_trained_ = std::max(max_trained_, paceline::lockstep::count_of(position.trained));
   if (position.is_exact || !must_be_exact()) return {};
   return cat("invariant 14: a replica is not exact at step ", position.step);
+}
+
+std::string Invariants::see_main_loop(std::uint64_t own_step, std::uint64_t run_step) const {
+  const Program& program = setup_.program;
+  if (run_step == own_step || (run_step < own_step && !program.may_count)) return {};
+  // Workers that merge are at different steps, and a broken round ends at that of the best replica.
+  if (is_lossy_ && (has_faults() || may_drop_pushes() || program.fails)) return {};
+  // The run goes back if the main worker has spoilt its own weights.
+  if (run_step < own_step && program.garbage && program.garbage->is_after_exchange) return {};
+  return cat("invariant 22: the main loop is at step ", own_step, ", and the run at ", run_step);
 }
 
 // After a fault the run may go back and train an epoch again.
@@ -93,10 +105,7 @@ std::string Invariants::see_save(const core::Save& save, std::uint64_t id,
 
 std::string Invariants::check_end(const Outcome& outcome, core::StopCause cause) const {
   if (std::string wrong = check_alerts(outcome); !wrong.empty()) return wrong;
-  // A step that has lost a corrupt part is a true difference.
-  if (outcome.saved && must_be_exact() && !setup_.program.garbage &&
-      !outcome.stats.lockstep->differences.empty())
-    return "invariant 14: the run does not call itself exact";
+  if (std::string wrong = outcome.saved ? check_verdict(outcome) : ""; !wrong.empty()) return wrong;
   const std::uint64_t trained =
       outcome.saved ? paceline::lockstep::count_of(outcome.saved->trained) : 0;
   if (trained < max_trained_ && !excuses_lost_training(outcome))
@@ -107,6 +116,24 @@ std::string Invariants::check_end(const Outcome& outcome, core::StopCause cause)
   return excuses_failure(cause, trained) ? "" : cat("invariant 5: the run fails: ", outcome.why);
 }
 
+std::string Invariants::check_verdict(const Outcome& outcome) const {
+  const Program& program = setup_.program;
+  const core::LockstepStats& stats = *outcome.stats.lockstep;
+  // After a fault of a host, the statistics and the checkpoint may have different coordinators.
+  const bool has_one_leader =
+      setup_.cluster.host_faults.empty() && setup_.cluster.host_cuts.empty();
+  if (stats.differences.empty())
+    return outcome.saved->is_exact || !has_one_leader
+               ? ""
+               : "invariant 14: the run hides an incomplete step";
+  // A step that has lost a corrupt part is a true difference. A loop that may count repeats no
+  // step, so any stall or fault can leave one incomplete.
+  const bool is_calm =
+      stats.stalls.empty() && !has_faults() && !may_drop_pushes() && !program.fails;
+  const bool is_exact = is_repeatable() && !program.garbage && (is_calm || !program.may_count);
+  return is_exact ? "invariant 14: the run does not call itself exact" : "";
+}
+
 // A worker that skips a step alone really drifts away from the others, so the run may say so.
 std::string Invariants::check_alerts(const Outcome& outcome) const {
   const Program& program = setup_.program;
@@ -114,7 +141,10 @@ std::string Invariants::check_alerts(const Outcome& outcome) const {
     const bool is_guilty = program.garbage && program.garbage->worker == alert.worker.value;
     const bool blames = alert.kind == core::AlertKind::Outlier ||
                         (alert.kind == core::AlertKind::Drift && !program.skips_alone);
-    if (blames && !is_guilty) return cat("invariant 12: a false alarm: ", alert.text);
+    // Nobody checks a spike in the last step of a loop that gets no extra step.
+    const bool is_unchecked = program.may_count && outcome.stats.lockstep->backlog > 0;
+    if (blames && !is_guilty && !is_unchecked)
+      return cat("invariant 12: a false alarm: ", alert.text);
   }
   const bool only_stalls =
       !has_faults() && !may_drop_pushes() && !program.fails && !program.skips_alone;
@@ -133,8 +163,10 @@ std::string Invariants::check_complete(const Outcome& outcome) const {
   }
   const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
   const std::uint64_t trained = paceline::lockstep::count_of(saved.trained);
-  if (saved.step >= steps && (ends_without_notice() || trained == steps * program.global_batch))
-    return {};
+  // A loop that may count gets no extra step for its last backlog, and the verdict must say so.
+  const bool may_lack =
+      ends_without_notice() || (program.may_count && !outcome.stats.lockstep->differences.empty());
+  if (saved.step >= steps && (may_lack || trained == steps * program.global_batch)) return {};
   return cat("invariant 10: a complete run saves step ", saved.step, " with ", trained,
              " positions");
 }

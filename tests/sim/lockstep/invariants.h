@@ -22,6 +22,7 @@ class Invariants {
   Judge& judge() { return judge_; }
   std::string see(const protocol::Assign& assign);
   std::string see_step(const protocol::Position& position);
+  std::string see_main_loop(std::uint64_t own_step, std::uint64_t run_step) const;
   std::string see_epoch(std::uint64_t epoch, const Model& model);
   // Fills in the checkpoint's position. `id` stands for the id that a checkpoint does not keep.
   std::string see_save(const core::Save& save, std::uint64_t id, protocol::Position& position);
@@ -40,13 +41,15 @@ class Invariants {
 
  private:
   std::string check_alerts(const Outcome& outcome) const;
+  std::string check_verdict(const Outcome& outcome) const;
   std::string check_complete(const Outcome& outcome) const;
   bool excuses_lost_training(const Outcome& outcome) const;
   bool excuses_failure(core::StopCause cause, std::uint64_t saved_positions) const;
 
   // The guard drops corrupt gradients, and may take a large spike for one.
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
-  bool must_be_exact() const;
+  bool is_repeatable() const;
+  bool must_be_exact() const { return is_repeatable() && !setup_.program.may_count; }
   bool loses_nobody() const;
   bool loses_nothing() const { return loses_nobody() && !may_drop_pushes(); }
   bool ends_without_notice() const;

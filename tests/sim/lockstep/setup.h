@@ -78,6 +78,7 @@ struct Program {
   float rounding = 0;  // Relative change of a gradient with the batch's size, as on a GPU.
   Effort effort = {};
   bool has_single_samples = false;  // A step accumulates batches of one sample.
+  bool may_count = false;           // As in protocol::Auditing.
 
   double work(protocol::Range positions) const;  // Relative to an average batch.
 

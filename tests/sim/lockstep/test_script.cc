@@ -33,7 +33,7 @@ protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t proces
           .last_step = program.names_last_step ? program.steps : 0,
           .checked_batch =
               program.multiple > 0 && !program.has_single_samples ? program.global_batch : 0,
-          .auditing = {program.multiple > 0, program.can_add_dry_runs, !program.can_add_dry_runs}};
+          .auditing = {program.multiple > 0, program.can_add_dry_runs, program.may_count}};
 }
 
 }  // namespace
@@ -173,8 +173,8 @@ void TestScript::begin_phase() {
                               : protocol::ScriptPhase{.growth = 1};
   options_.enroll.phase.step = step;
   options_.enroll.phase.epoch = loop_.epoch;
-  // Nobody can train the backlog when a script ends a training without notice.
-  if (setup_.second_phase->is_new_training && program_.breaks_after > 0)
+  // Nobody can train the backlog when a script ends a training without notice, or may count.
+  if (setup_.second_phase->is_new_training && (program_.breaks_after > 0 || program_.may_count))
     skip(paceline::lockstep::gaps(worker_.script().position.trained, step * program_.global_batch));
   options_.enroll.process_id = ~options_.enroll.process_id;
   listener_.note(cat("begins a phase at step ", step));
@@ -264,6 +264,7 @@ bool TestScript::take_assignment() {
   if (count_of(assignment.parts) > capacity_of(setup_, options_.id)) {
     check(cat("invariant 6: a step has ", count_of(assignment.parts), " positions"));
   }
+  listener_.iterated(assignment);
   follow_invitation();
   began_ = now_;
   ++steps_;
@@ -407,6 +408,8 @@ void TestScript::update(double weight) {
 
 bool TestScript::end_step() {
   send_answers();
+  if (is_void_ && program_.may_count && listener_.is_main())
+    worker_.rounds().step()->forbid_abort();
   Script::end_step();
   audit_time_ = {};
   const protocol::Position& position = worker_.script().position;

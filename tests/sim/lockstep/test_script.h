@@ -23,6 +23,8 @@ class TestScript final : public Script {
     virtual void note(const std::string& text) = 0;
     virtual void stepped(WorkerId worker, Time began, const protocol::Position& position,
                          bool has_trained) = 0;  // A step fails with its exchange.
+    virtual void iterated(const paceline::lockstep::Assignment& step) = 0;  // The loop's body runs.
+    virtual bool is_main() = 0;
     virtual void restored(const protocol::Position& before, const protocol::Position& now) = 0;
     virtual void returned(std::uint64_t epoch, const Model& model) = 0;
     virtual void missed(const std::string& what) = 0;  // The first worker skips a validation.

@@ -38,11 +38,10 @@ void Barrier::update(BarrierView& view) const {
                  replication_.transfers.find_backup(best ? count_of(best->position.trained) : 0),
                  run_.machines.has_newer_checkpoint({step, step})};
   if (view.stage < BarrierView::Stage::Main) return;
-  view.sync_step = sync_step();
   view.main_needs = sync_points_.need(best->position, is_epoch_over(view));
   BarrierView::Recovering& recovering = view.recovering = {};
   for (const auto& [worker, member] : run_.roster.all()) {
-    if (!member.report) continue;
+    if (!member.report || worker == run_.roster.main()) continue;
     if (member.state == MemberState::Replays) {
       if (replication_.replay.is_near(worker)) recovering.near.insert(worker);
     } else {
@@ -51,8 +50,6 @@ void Barrier::update(BarrierView& view) const {
           replication_.joiners.can_join(worker, *best->worker))
         recovering.joiners.insert(worker);
     }
-    if (worker == run_.roster.main())
-      recovering.is_main_out_of_room = replication_.replay.is_out_of_room(worker);
   }
 }
 
@@ -70,7 +67,7 @@ bool Barrier::perform(const BarrierAction& action, BarrierView& view) {
       accept(view);
       return true;
     case Kind::Complete:
-      complete(*view.best);
+      ends_.is_complete = true;
       return true;
     case Kind::Fetch:
       snapshots_.fetch(worker());
@@ -193,19 +190,6 @@ bool Barrier::outlasts_main_script(const BestReplica& best) const {
   });
 }
 
-// The scripts that trained have ended. Their processes stay until the model is saved, so the run
-// does not know their exit codes.
-void Barrier::complete(const BestReplica& best) {
-  ends_.is_complete = true;
-  const Member* const main = run_.roster.find(run_.roster.main());
-  if (main == nullptr || !main->is_available() || main->state != MemberState::Current) return;
-  if (best.position.step >= sync_step()) return;
-  run_.findings.take(
-      {protocol::Finding::Effect::Unchecked, "ended_without_main",
-       cat("another worker's script has ended the training at step ", best.position.step,
-           ", while the main worker was idle. If that is too early, see its log")});
-}
-
 // These scripts cannot go back to their first epoch.
 void Barrier::restart(const std::set<WorkerId>& workers) {
   run_.metrics.await_checkpoint(std::nullopt);
@@ -278,7 +262,7 @@ const Replica* Barrier::fetch_for(const BarrierAction& begin, const BestReplica&
 
 // The workers of the last plan have made all its steps, so no awaited worker has a better replica.
 std::optional<Wait> Barrier::wait() const {
-  if (awaited_.empty() || awaited_.contains(run_.roster.main())) return std::nullopt;
+  if (awaited_.empty()) return std::nullopt;
   Wait wait{.place = {run_.progress.last_round()}, .awaited = awaited_};
   for (const auto& [worker, share] : job_.plan.shares) {
     const Member* const member = run_.roster.find(worker);

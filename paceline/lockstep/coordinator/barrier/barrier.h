@@ -44,7 +44,6 @@ class Barrier {
   void accept(BarrierView& view);
   void announce_loss(const BestReplica& best);
   bool outlasts_main_script(const BestReplica& best) const;
-  void complete(const BestReplica& best);
   void restart(const std::set<WorkerId>& workers);
   void begin(const BarrierAction& action, const BarrierView& view);
   void begin_rounds(const protocol::Position& position);

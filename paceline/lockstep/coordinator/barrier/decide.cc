@@ -15,6 +15,7 @@ struct ReplicaRank {
   bool is_usable = false;     // Its weights are not corrupt.
   std::uint64_t trained = 0;  // positions
   bool is_valid = false;      // It has neither drifted, nor has its script changed it.
+  bool keeps_count = false;   // It belongs to a main loop that must not repeat a failed step.
   // Higher for a replica with fewer steps. Of two replicas that have trained the same positions,
   // the one with more steps has made a step that trained nothing.
   std::uint64_t unused_steps = 0;
@@ -119,19 +120,13 @@ BarrierAction release_departing(const BarrierView& view) {
   return {Next::Enter, staying};
 }
 
-// The main script makes every step, and ends each epoch before the next one is trained.
+// The successor of a lost main worker may be a straggler.
 std::optional<BarrierAction> await_late_main(const BarrierView& view) {
-  const WorkerId id = view.roster.main();
-  const Member* const main = view.roster.find(id);
-  if (main == nullptr || !main->is_available() || main->has_state(view.best->position)) return {};
-  if (main->state == MemberState::Back && view.recovering.possible.contains(id))
-    return BarrierAction{Next::Recover, {id}};
-  const bool is_needed = !view.loop || view.best->position.step >= view.sync_step ||
-                         view.ends.is_complete || view.recovering.is_main_out_of_room ||
-                         main->report->epoch < view.progress.loop().epoch;
-  if (is_needed && main->state == MemberState::Late) return BarrierAction{Next::Recall, {id}};
-  if (is_needed && main->state == MemberState::Replays) return BarrierAction{Next::Wait};
-  return {};
+  if (!view.roster.has_main()) return {};
+  const Member& main = view.roster.at(view.roster.main());
+  if (main.has_state(view.best->position)) return {};
+  if (main.state == MemberState::Late) return BarrierAction{Next::Recall, {view.roster.main()}};
+  return main.catches_up() ? std::optional(BarrierAction{Next::Wait}) : std::nullopt;
 }
 
 // No worker that can still train has the best replica. So one such worker gets a copy. Its next
@@ -292,13 +287,15 @@ std::optional<BestReplica> find_best_replica(const Roster& roster, const Plan& p
     if (!member.has_replica()) continue;
     const protocol::Position& position = member.report->position;
     const bool is_usable = member.health != Health::Corrupt;
-    const ReplicaRank rank{.is_usable = is_usable,
-                           .trained = is_usable ? count_of(position.trained) : 0,
-                           .is_valid = member.report->is_valid && member.health == Health::Healthy,
-                           .unused_steps = UINT64_MAX - position.step,
-                           .is_in_plan = plan.shares.contains(worker),
-                           .epoch = position.epoch,
-                           .is_local = !roster.is_remote(worker)};
+    const ReplicaRank rank{
+        .is_usable = is_usable,
+        .trained = is_usable ? count_of(position.trained) : 0,
+        .is_valid = member.report->is_valid && member.health == Health::Healthy,
+        .keeps_count = worker == roster.main() && member.script.auditing.may_count,
+        .unused_steps = UINT64_MAX - position.step,
+        .is_in_plan = plan.shares.contains(worker),
+        .epoch = position.epoch,
+        .is_local = !roster.is_remote(worker)};
     if (best && rank <= highest) continue;
     best = {position, worker};
     highest = rank;
@@ -342,9 +339,11 @@ std::optional<Loop> find_loop(const BarrierView& view) {
   return loop;
 }
 
+// A loop that may count gets no extra step, so its backlog moves into the next epoch.
 bool is_epoch_over(const BarrierView& view) {
+  const bool needs_extra_step = view.progress.backlog() > 0 && !view.job.script.auditing.may_count;
   return view.ends.is_complete ||
-         (view.best->position.step >= view.progress.loop().until && view.progress.backlog() == 0);
+         (view.best->position.step >= view.progress.loop().until && !needs_extra_step);
 }
 
 // Workers that catch up are left out, because the replayed steps lead them through the epochs.

@@ -48,7 +48,6 @@ struct BarrierView {
   struct Recovering {
     std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.
     std::set<WorkerId> near = {};
-    bool is_main_out_of_room = false;
     std::set<WorkerId> joiners = {};  // Like `possible`, for a plan that merges.
   };
 
@@ -62,9 +61,8 @@ struct BarrierView {
   // Epoch and end of the best replica's loop. Null unless a worker that can still train has it.
   std::optional<Loop> loop = {};
   Recovering recovering = {};
-  std::uint64_t sync_step = 0;  // The next sync point.
   SyncPoints::Need main_needs = {};
-  std::optional<Proposal> proposal = {};  // Null while a dry run holds the barrier.
+  std::optional<Proposal> proposal = {};  // Null while a worker holds the barrier.
 };
 
 struct BarrierAction {

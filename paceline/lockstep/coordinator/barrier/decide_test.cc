@@ -19,8 +19,7 @@ class DecideTest : public PartsTest {
   }
 
   ScriptEnds ends;
-  BarrierView view{
-      .roster = run.roster, .progress = run.progress, .job = job, .ends = ends, .sync_step = 10};
+  BarrierView view{.roster = run.roster, .progress = run.progress, .job = job, .ends = ends};
 };
 
 TEST_F(DecideTest, AsksTheStragglersBeforeTheRunGoesBack) {
@@ -98,10 +97,8 @@ TEST_F(DecideTest, TheFirstCaseThatFitsSaysWhetherAWorkerMayLeave) {
   }
 }
 
-TEST_F(DecideTest, ALateMainWorkerHoldsUpOnlyASyncPoint) {
+TEST_F(DecideTest, TheRunRecallsALateWorkerThatHasBecomeTheMainOne) {
   mark_late(kMain);
-  EXPECT_EQ(at(Stage::Main).kind, Kind::Proceed);
-  view.sync_step = 5;
   EXPECT_EQ(at(Stage::Main), (BarrierAction{Kind::Recall, {kMain}}));
 }
 

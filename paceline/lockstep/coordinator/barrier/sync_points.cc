@@ -10,11 +10,20 @@
 namespace paceline::lockstep {
 namespace {
 
-// The user hears of a delay that exceeds both of these.
-constexpr double kNotableDelay = 3;  // seconds
 constexpr double kNotableDelayShare = 0.1;
 
 }  // namespace
+
+protocol::Finding slow_main_note(const RunState& run, WorkerId fastest,
+                                 const std::string& problem) {
+  const WorkerId main = run.roster.main();
+  const bool can_lead_only = run.roster.is_remote(fastest) && !run.roster.is_remote(main);
+  return {
+      protocol::Finding::Effect::Note, "slow_main",
+      cat(problem, ". Make the ", run.machines.share_a_host(main, fastest) ? "device" : "machine",
+          " of ", name_of(run.stats, fastest), " the first one",
+          can_lead_only ? ", or add -np 0" : "")};
+}
 
 // A script that starts again first names a step that the run has passed.
 void SyncPoints::take(const protocol::Report& report_of_main) {
@@ -51,7 +60,8 @@ SyncPoints::Need SyncPoints::need(const protocol::Position& best, bool is_epoch_
     const Duration absent = run_.out.now() - absent_since_.value_or(run_.out.now());
     const bool may_return =
         !run_.liveness.is_gone(run_.roster.main()) && absent < run_.options.timeouts.start;
-    return {!is_reached ? Nothing : may_return ? Restart : Skip};
+    if (may_return && (is_reached || run_.options.awaits_restart)) return {Restart};
+    return {is_reached ? Skip : Nothing};
   }
   const std::uint64_t epoch = main->report->epoch;
   if (main->has_weights(best) && epoch < run_epoch) return {EpochOver, epoch};
@@ -99,14 +109,9 @@ SyncPoints::Remark SyncPoints::count_delay(Duration waited) {
   delay_ += to_seconds(waited) * (1 - batch_seconds(fastest) / batch_seconds(main));
   const double elapsed = to_seconds(run_.out.real_time() - run_.progress.started());
   if (delay_ < std::max(kNotableDelay, kNotableDelayShare * elapsed)) return {};
-  return protocol::Finding{
-      protocol::Finding::Effect::Note, "slow_main",
-      cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
-          " s, because the main worker validates and saves slowly. ",
-          run_.machines.share_a_host(main, fastest) ? "Make the device of "
-                                                    : "Make the machine of ",
-          name_of(run_.stats, fastest), " the first one",
-          run_.roster.is_remote(fastest) && !run_.roster.is_remote(main) ? ", or add -np 0" : "")};
+  return slow_main_note(run_, fastest,
+                        cat("the run has lost ", fixed(delay_, 0), " of ", fixed(elapsed, 0),
+                            " s, because the main worker validates and saves slowly"));
 }
 
 }  // namespace paceline::lockstep

@@ -2,16 +2,22 @@
 
 #include <cstdint>
 #include <optional>
+#include <string>
 
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
 namespace paceline::lockstep {
 
+inline constexpr double kNotableDelay = 3;  // Seconds that a slow main worker may cost in silence.
+
+// Adds to the problem how the user makes that worker the main one.
+protocol::Finding slow_main_note(const RunState& run, WorkerId fastest, const std::string& problem);
+
 // The main script validates, saves and perhaps stops at a sync point: the end of an epoch, or a
 // step that it names in Report::sync_step. This class tells the barrier what the main script needs
 // there, such as more time or a copy of the run's replica (ADR 23).
 //
-// Invariants: (1) the main script has the run's replica at each sync point, even if it is idle;
+// Invariants: (1) the main script has the run's replica at each sync point;
 // (2) no step after a sync point begins until the main script asks for one; (3) if the run passes
 // a sync point without a main script, a finding says so.
 class SyncPoints {

@@ -20,6 +20,7 @@ TEST_F(SyncPointsTest, TheMainScriptGetsTheReplicaAndTimeWhereItValidates) {
   set_report(kMain, at_step(7));
   EXPECT_EQ(need_at(7).kind, Kind::Time);
   roster.remove(kMain);
+  EXPECT_EQ(need_at(6).kind, Kind::Restart);
   EXPECT_FALSE(points.note(need_at(7)));
   wait(run.options.timeouts.start);
   EXPECT_EQ(points.note(need_at(7)).value().kind, "main_absent");

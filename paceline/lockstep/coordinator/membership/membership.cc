@@ -76,7 +76,7 @@ void Membership::invalidate_replica(WorkerId worker, Health found) {
 }
 
 // A suspect is idle while others compute its samples. The main script must run to its end, so a
-// main worker that is banned is idle for good.
+// main worker that is banned stays, and gets no more samples.
 std::vector<WorkerId> Membership::apply_guard() {
   std::vector<WorkerId> banned;
   for (const WorkerId worker : roster_.present()) {

@@ -93,6 +93,7 @@ class Roster {
   const std::map<WorkerId, Member>& all() const { return members_; }
   std::vector<WorkerId> present() const;
   std::vector<WorkerId> behind() const;  // The workers whose state is not Current or Joins.
+  bool has_main() const { return find(main()) != nullptr && at(main()).is_available(); }
   bool has_main_ended() const;
   bool covers_a_batch(const protocol::PartRule& rule) const;  // with one pass of each worker
   bool can_train(const protocol::PartRule& rule) const;

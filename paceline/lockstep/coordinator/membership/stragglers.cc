@@ -24,6 +24,8 @@ constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a n
 // A stall counts as long if it lasts this many times the wait at a caution of 1.
 constexpr double kLongStall = 3;
 constexpr double kMinCaution = 0.25;
+// Shortest timeout if the step would count without the worker's samples, which changes the result.
+constexpr double kIncompleteStepSeconds = 2;
 constexpr double kForEver = 1e6;  // seconds
 constexpr std::size_t kMaxSubstitutes = 16;
 
@@ -53,7 +55,10 @@ bool Stragglers::is_overdue(std::optional<Wait> wait) {
   }
   const Time earliest = timer_->since + jitter_;
   if (now >= earliest && !timer_->deadline) {
-    timer_->deadline = earliest + from_seconds(std::min(timeout(timer_->wait), kForEver));
+    const bool loses_samples = timer_->wait.is_in_step && job_.script.auditing.may_count;
+    const double shortest = loses_samples ? kIncompleteStepSeconds : 0;
+    timer_->deadline =
+        earliest + from_seconds(std::clamp(timeout(timer_->wait), shortest, kForEver));
   }
   const Time deadline = timer_->deadline.value_or(earliest);
   if (now >= deadline) return true;

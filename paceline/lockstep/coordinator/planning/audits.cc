@@ -19,7 +19,9 @@ bool holds_batch(const protocol::Enroll& script) {
   return script.capacity >= script.global_batch && !script.auditing.has_sub_batches;
 }
 
-bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
+bool shares_steps(const Plan& plan) {
+  return std::ranges::count_if(plan.shares, [](const auto& share) { return share.second > 0; }) > 1;
+}
 
 // In a script's own loop, the other workers make one step of an audit without the fastest one. That
 // step is slow if the fastest one usually computes most of the batch.
@@ -172,7 +174,7 @@ bool Audits::can_step_without(WorkerId reference, double slowdown) const {
   std::vector<sync::Capability> others;
   for (const auto& [worker, share] : job_.plan.shares) {
     const std::optional<sync::StepTime> time = run_.step_times.bound(worker);
-    if (worker != reference && time && run_.roster.find(worker) != nullptr)
+    if (worker != reference && share > 0 && time && run_.roster.find(worker) != nullptr)
       others.push_back({*time, run_.roster.at(worker).script.capacity});
   }
   const std::optional<sync::Shares> shares = sync::divide(job_.planner_input.batch, others);
@@ -208,7 +210,7 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
   std::optional<std::pair<double, WorkerId>> best;
   for (const auto& [worker, share] : plan.shares) {
     const Member* const member = run_.roster.find(worker);
-    if (member == nullptr || !holds_batch(member->script)) continue;
+    if (member == nullptr || share == 0 || !holds_batch(member->script)) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     // The main worker's time is the baseline, so that worker trains until it is measured.
     const bool is_first = !has_shared() && worker == run_.roster.main();
@@ -229,7 +231,7 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId reference) const {
                  .is_first = run_.progress.rule().audit_result == protocol::AuditResult::None};
   const std::optional<sync::StepTime> best = run_.step_times.of(reference);
   for (const auto& [worker, share] : plan.shares) {
-    if (worker == reference || run_.roster.find(worker) == nullptr) continue;
+    if (worker == reference || share == 0 || run_.roster.find(worker) == nullptr) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
     team.auditors.push_back({worker, time && best ? time->of(share) / best->of(share) : 0});
     team.capacity = std::min(team.capacity, run_.roster.at(worker).script.capacity);
@@ -299,11 +301,10 @@ AuditStep Audits::continue_attempt(std::uint64_t step) {
   return step_for(attempt_->next_orders(), reference, may_share);
 }
 
-std::optional<AuditStep> Audits::whole_step() const {
-  const std::optional<WorkerId> reference = fastest(job_.plan);
-  if (!reference) return std::nullopt;
+std::optional<AuditStep> Audits::whole_step(WorkerId worker) const {
+  if (!job_.plan.trains(worker) || !holds_batch(run_.roster.at(worker).script)) return std::nullopt;
   const double seconds = static_cast<double>(job_.plan.shares.size()) * job_.plan.step_seconds;
-  return AuditStep{.shares = {{*reference, job_.script.global_batch}}, .seconds = seconds};
+  return AuditStep{.shares = {{worker, job_.script.global_batch}}, .seconds = seconds};
 }
 
 std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
@@ -316,7 +317,7 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
     run_.metrics.set_warning(judge_.give_up(kTooLarge).warning);
   if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
   if (attempt_ && !keeps_plan(step)) apply(judge_.retry(kOftenLate));
-  if (!schedule_.is_required() && !is_scheduled(step)) return whole_step();
+  if (!schedule_.is_required() && !is_scheduled(step)) return whole_step(*reference);
   if (!attempt_) begin(team_of(plan, *reference), step);
   return continue_attempt(step);
 }
@@ -337,15 +338,14 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
 
 // ---- audits in the background ----
 
-// The main script prints and saves, so it should make the real steps.
+// The main worker makes the real steps.
 void Audits::begin_in_background(const Plan& plan, std::uint64_t step) {
   const WorkerId main = run_.roster.main();
-  const bool main_trains = plan.shares.contains(main) && holds_batch(run_.roster.at(main).script);
-  const std::optional<WorkerId> reference = main_trains ? main : fastest(plan);
-  AuditTeam team = team_of(plan, reference.value_or(main));
+  AuditTeam team = team_of(plan, main);
   team.is_background = team.audits_alone = true;
   begin(std::move(team), step);
-  if (!reference) apply(judge_.give_up(kTooLarge));
+  if (!plan.trains(main) || !holds_batch(run_.roster.at(main).script))
+    apply(judge_.give_up("the main worker cannot compute a whole batch at once"));
 }
 
 AuditOrders Audits::background_orders() {

@@ -46,9 +46,8 @@ class Audits {
   bool order_last(const Plan& next);
   // Call it for each round of the plan. Null: the workers get their usual shares.
   std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
-  std::optional<WorkerId> fastest(const Plan& plan) const;  // Null if none holds a whole batch.
-  // Returns a step that the fastest worker makes whole, or null if no worker can.
-  std::optional<AuditStep> whole_step() const;
+  // Returns a step that this worker makes whole, or null if it cannot.
+  std::optional<AuditStep> whole_step(WorkerId worker) const;
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
   bool has_shared() const { return schedule_.has_shared(); }
 
@@ -60,6 +59,7 @@ class Audits {
   bool cancel_background();  // Returns false if there is no such audit.
 
  private:
+  std::optional<WorkerId> fastest(const Plan& plan) const;  // Null if none holds a whole batch.
   bool can_compare() const;
   bool is_near_end(std::uint64_t step) const;
   bool may_be_short(std::uint64_t step) const;

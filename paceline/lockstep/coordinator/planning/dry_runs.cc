@@ -6,7 +6,7 @@
 
 namespace paceline::lockstep {
 
-// The main worker makes no dry runs, because its script would print their losses.
+// The main worker makes no dry runs, because its loop runs only the steps.
 bool DryRuns::can_calibrate(WorkerId member) const {
   return job_.script.auditing.is_possible && member != run_.roster.main();
 }
@@ -81,6 +81,7 @@ bool DryRuns::cancel(std::uint64_t step) {
 
 bool DryRuns::is_busy(WorkerId worker, std::uint64_t step) const {
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
+  if (worker == run_.roster.main()) return false;  // It has succeeded a lost main worker.
   const Order& order = orders_.at(worker);
   return (!order.open.empty() || step < order.aligned_step) &&
          run_.out.now() < order.sent + 2 * kMaxStall;  // A compiler may be very slow.

@@ -8,6 +8,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/core/failures.h"
+#include "paceline/lockstep/planner/cost_model.h"
 
 namespace paceline::lockstep {
 namespace {
@@ -42,6 +43,10 @@ double extra_seconds(const Candidate& worker, const ClosedRound& closed) {
   const double usual = worker.time->of(closed.parts.at(worker.id));
   const double own = closed.own_seconds.at(worker.id);
   return own > kFarSlower / 2 * usual ? std::min(own, closed.seconds) - usual : 0;
+}
+
+bool lacks_main(const Plan& plan, const Roster& roster) {
+  return roster.has_main() && !plan.shares.contains(roster.main());
 }
 
 bool gains_from_broadcast(const Plan& plan, const Candidate& worker) {
@@ -115,23 +120,16 @@ void Scheduler::apply_rule() {
 // A script may compile each new size, and a plan takes a slower route while its group forms. Such
 // steps say nothing about later ones.
 void Scheduler::check_gain(const ClosedRound& closed, std::span<const Candidate> workers) {
-  const std::optional<double> estimated = seconds_alone(planner_input_, workers);
-  if (closed.parts.size() < 2 || !(closed.is_timed || closed.is_audit) || !estimated) return;
-  if (planner_input_.user.wants_all_workers()) return;
-  GainCheck::Alone alone{*estimated};
-  for (const Candidate& worker : workers) {
-    const std::optional<double> whole = run_.step_times.whole_step(worker.id);
-    // A slow worker makes a whole step only in place of the reference worker of an audit.
-    if (whole && worker.time &&
-        worker.time->of(job_.script.global_batch) < kFarSlower * *estimated / 2)
-      alone.timed = std::min(*whole, alone.timed.value_or(HUGE_VAL));
-  }
+  const auto main = std::ranges::find_if(workers, &Candidate::is_main);
+  if (closed.parts.size() < 2 || !(closed.is_timed || closed.is_audit)) return;
+  if (planner_input_.user.wants_all_workers() || !seconds_alone(planner_input_, workers)) return;
+  if (main == workers.end() || !plan_.trains(main->id)) return;
+  const GainCheck::Alone alone{Estimator(planner_input_, workers).alone,
+                               run_.step_times.whole_step(main->id)};
   const bool is_typical =
       !closed.is_audit && !closed.has_new_sizes && !planner_input_.backends.is_forming;
-  // The worker that would train alone would have its validations and its stalls then too.
-  const auto fastest = std::ranges::find(
-      workers, audits_.fastest(plan_).value_or(run_.roster.main()), &Candidate::id);
-  const double extra = is_typical && fastest != workers.end() ? extra_seconds(*fastest, closed) : 0;
+  // The main worker would have its validations and its stalls alone too.
+  const double extra = is_typical ? extra_seconds(*main, closed) : 0;
   gain_check_.record(run_.out.now(), closed.seconds - extra, is_typical, alone);
 }
 
@@ -154,14 +152,11 @@ void Scheduler::learn(const ClosedRound& closed) {
   }
 }
 
-// A trial with dry runs is cheap, because they delay nobody. The main worker makes none, and its
-// times are often those of its warm-up. So its trial counts as cheap too, unless it is hopeless.
+// A trial with dry runs is cheap, because they delay nobody.
 void Scheduler::renew_trials() {
   review_idle_links();
   for (const auto& [worker, member] : run_.roster.all()) {
-    const sync::StepTime time = run_.step_times.bound(worker).value_or(sync::StepTime{});
-    const bool may_help = kMinSpeed * time.of(job_.script.global_batch) < plan_.step_seconds;
-    const bool is_cheap = worker == run_.roster.main() ? may_help : dry_runs_.can_calibrate(worker);
+    const bool is_cheap = dry_runs_.can_calibrate(worker);
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) && gain_check_.allows_sharing(run_.out.now()) &&
@@ -235,7 +230,6 @@ bool Scheduler::has_pending_recovery() const {
   return std::ranges::any_of(run_.roster.behind(), [&](WorkerId worker) {
     const Member& member = run_.roster.at(worker);
     if (member.is_quarantined || !member.is_available()) return false;
-    if (worker == run_.roster.main() && replication_.replay.is_out_of_room(worker)) return true;
     if (member.state == MemberState::Replays) return replication_.replay.is_near(worker);
     return member.is_idle() && member.report->epoch >= run_.progress.loop().epoch;
   });
@@ -244,6 +238,7 @@ bool Scheduler::has_pending_recovery() const {
 // Returns false if the next round needs a barrier first.
 bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
+  if (lacks_main(plan_, run_.roster)) return false;
   if (audits_.needs_barrier(step) || dry_runs_.needs_barriers(step)) return false;
   // A lone worker with long steps gets a barrier after each round. That costs it almost nothing. If
   // its next round were assigned in advance, a newcomer would have to wait for that round too.
@@ -286,7 +281,7 @@ void Scheduler::assign(std::uint64_t until) {
   auto audit = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
   // The others stay in the plan during a timed whole step, so they need no state transfer after it.
   if (!audit && step < until && plan_.shares.size() > 1 && gain_check_.take_whole_step())
-    audit = audits_.whole_step();
+    audit = audits_.whole_step(run_.roster.main());
   rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
                  audit);
   if (!audit || audit->shares.size() > 1) audits_.note_shared(step, rounds_.next_step());
@@ -312,8 +307,8 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   std::vector<Candidate> found;
   for (const auto& [worker, member] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, planner_input_.batch);
-    if (!candidate || !member.is_available() || member.is_quarantined) continue;
-    if (dry_runs_.is_busy(worker, step)) continue;
+    if (!candidate || !member.is_available() || dry_runs_.is_busy(worker, step)) continue;
+    if (member.is_quarantined && !candidate->is_main) continue;
     candidate->epoch_delay =
         run_.step_times.delay_between_epochs(worker, run_.roster.main(), job_.script.global_batch);
     if (takes_over && candidate->epoch_delay > 0)
@@ -340,20 +335,10 @@ std::vector<Candidate> Scheduler::trainers() {
   return found;
 }
 
-// An idle worker skips iterations, which shifts any count that its loop keeps. If an audit has
-// found that a step depends on more than its samples, that count is a likely cause. The main worker
-// then makes all steps, even if another one is faster.
-bool Scheduler::is_bound_to_main(std::span<const Candidate> all) const {
-  return run_.progress.rule().audit_result == protocol::AuditResult::Varies &&
-         job_.script.auditing.may_count && planner_input_.is_indivisible() &&
-         std::ranges::any_of(all, &Candidate::is_main);
-}
-
 // A worker of unknown speed is calibrated first, while the others train. But workers that are ready
 // together meet in the first audit at once. It times them too, and they need no state transfer.
 bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidate> all) const {
   if (audits_.is_background()) return worker.id == audits_.reference();
-  if (is_bound_to_main(all)) return worker.is_main;
   if (!dry_runs_.needs_calibration(worker.id)) return true;
   if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
   if (planner_input_.user.wants_all_workers()) return true;
@@ -373,6 +358,7 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
 }
 
 bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
+  if (lacks_main(plan_, run_.roster)) return false;
   return std::ranges::all_of(plan_.shares, [&](const auto& share) {
     return std::ranges::count(candidates, share.first, &Candidate::id) > 0;
   });
@@ -399,12 +385,28 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
       plan_.mode == protocol::Mode::Synchronous && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
   replication_.replay.expect_stragglers(candidates, current);
-  std::vector<Candidate> ready(candidates.begin(), candidates.end());
+  std::vector<Candidate> able(candidates.begin(), candidates.end());
+  std::erase_if(able, [&](const Candidate& one) { return run_.roster.at(one.id).is_quarantined; });
+  std::vector<Candidate> ready = able;
   std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
-  if (auto plan = best_plan(ready, current)) return plan;
-  if (audits_.is_background()) return std::nullopt;
+  std::optional<Plan> plan = best_plan(ready, current);
+  if (!plan && audits_.is_background()) return std::nullopt;
   // The ready workers cannot compute a batch, so the others join without a calibration.
-  return run_.options.choose(planner_input_, candidates, current);
+  if (!plan) plan = run_.options.choose(planner_input_, able, current);
+  if (!plan && std::erase_if(able, std::mem_fn(&Candidate::is_main)) > 0)
+    plan = run_.options.choose(planner_input_, able, current);
+  return plan ? std::optional(with_main(*plan)) : std::nullopt;
+}
+
+// The main worker cannot train if its gradients are corrupt, or if it lacks the memory for a batch
+// that must stay whole. Its loop then runs each step without a part, and applies the mean.
+Plan Scheduler::with_main(Plan plan) const {
+  if (!lacks_main(plan, run_.roster)) return plan;
+  plan.shares[run_.roster.main()] = 0;
+  if (plan.mode != protocol::Mode::Alone) return plan;
+  plan.mode = planner_input_.user.merges ? protocol::Mode::Local : protocol::Mode::Synchronous;
+  plan.steps = 1;
+  return plan;
 }
 
 // ---- activities ----
@@ -444,6 +446,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
     review_audit();
     order_background_audit(step);
     const std::vector<Candidate> all = candidates(&best);
+    if (run_.roster.has_main() && std::ranges::none_of(all, &Candidate::is_main)) break;
     std::optional<Plan> plan = next_plan(all, step);
     if (!plan) {
       if (audits_.cancel_background() || dry_runs_.cancel(step)) continue;
@@ -466,7 +469,10 @@ void Scheduler::order_background_audit(std::uint64_t step) {
     dry_runs_.order(worker, std::move(order));
   }
   const auto is_busy = [&](WorkerId id) { return dry_runs_.is_busy(id, step); };
-  if (audits_.is_background() && std::ranges::none_of(run_.roster.present(), is_busy))
+  if (!audits_.is_background()) return;
+  // A successor of the main worker must not stay in the background.
+  if (audits_.reference() != run_.roster.main() ||
+      std::ranges::none_of(run_.roster.present(), is_busy))
     audits_.cancel_background();
 }
 
@@ -534,12 +540,12 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
   run_.metrics.set_plan(plan_, candidates);
   inform_user(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
-  const WorkerId main = run_.roster.main();
-  if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_background())
-    run_.out.send(worker_node(main), protocol::Idle{run_.progress.rule()});
-  const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
-  if (std::ranges::any_of(plan_.shares, is_trusted)) return;
-  if (!run_.machines.is_trusted(main)) return;  // The agent has warned when it named that worker.
+  const auto is_trusted = [&](WorkerId id) {
+    return plan_.trains(id) && run_.machines.is_trusted(id);
+  };
+  if (std::ranges::any_of(plan_.workers(), is_trusted)) return;
+  // The agent has warned when it named a main worker without trust.
+  if (!run_.machines.is_trusted(run_.roster.main())) return;
   run_.findings.warn_once(
       "only other machines train now, so they decide the weights. Under --trust "
       "owner, this machine still leads the run and keeps the checkpoints");
@@ -558,6 +564,25 @@ void Scheduler::inform_user(std::span<const Candidate> candidates) {
   const bool knows_all = job_.activity() != Activity::BackgroundAudit &&
                          std::ranges::all_of(run_.roster.present(), is_known);
   if (plan_.shares.size() > 1 || knows_all) explain_plan(candidates);
+  note_slow_main(candidates);
+}
+
+// Compares the plan with the best one of the other measured workers.
+void Scheduler::note_slow_main(std::span<const Candidate> candidates) {
+  constexpr double kNotableSlowdown = 1.5;
+  std::vector<Candidate> others(candidates.begin(), candidates.end());
+  std::erase_if(others, [](const Candidate& worker) { return worker.is_main || !worker.time; });
+  if (others.empty() || !run_.step_times.of(run_.roster.main())) return;
+  const std::optional<Plan> without = choose(planner_input_, others, {});
+  if (!without || plan_.step_seconds < kNotableSlowdown * without->step_seconds) return;
+  const double lost = (plan_.step_seconds - without->step_seconds) * planner_input_.steps_left;
+  if (lost < kNotableDelay) return;
+  const WorkerId fastest =
+      std::ranges::max(without->workers(), {}, [&](WorkerId id) { return without->shares.at(id); });
+  run_.findings.take(slow_main_note(
+      run_, fastest,
+      cat("the main worker must run each step, and the others would be about ",
+          fixed(plan_.step_seconds / without->step_seconds, 1), " times as fast without it")));
 }
 
 // Says whether workers are idle only because the batch cannot be divided. If a step depends on its

@@ -25,7 +25,8 @@ namespace paceline::lockstep {
 //   adapt()            fits the plan to that activity
 //   adopt()            makes both the current ones
 //
-// Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
+// Invariants: (1) while rounds are open, the plan keeps its mode, and gains no worker; (2) the main
+// worker is in the plan of each step, unless it is lost (ADR 36).
 class Scheduler {
  public:
   Scheduler(RunState& run, Job& job, Replication& replication, Membership& members, Rounds& rounds,
@@ -63,7 +64,7 @@ class Scheduler {
   void continue_rounds(std::uint64_t until);
 
   // ---- at a barrier
-  // Returns null while a dry run holds the barrier.
+  // Returns null while a dry run or the main worker holds the barrier.
   std::optional<Proposal> propose(const BestReplica& best);
   void adopt(Activity activity, Plan plan, std::span<const Candidate> candidates);
   void adopt_broadcast(const Proposal& proposal, const BestReplica& best);
@@ -81,11 +82,11 @@ class Scheduler {
   std::vector<Candidate> candidates(const BestReplica* best = nullptr);
   std::vector<Candidate> trainers();
   void calibrate_newcomers();
-  bool is_bound_to_main(std::span<const Candidate> all) const;
   bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
   bool is_plan_present(std::span<const Candidate> candidates) const;
   std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;
   std::optional<Plan> next_plan(std::span<const Candidate> candidates, std::uint64_t step);
+  Plan with_main(Plan plan) const;
   Needs needs_between_barriers() const;
   Needs needs_at_barrier(const Plan& plan, const BestReplica& best,
                          std::span<const Candidate> all) const;
@@ -100,6 +101,7 @@ class Scheduler {
   void assign(std::uint64_t until);
   void inform_user(std::span<const Candidate> candidates);
   void explain_plan(std::span<const Candidate> candidates);
+  void note_slow_main(std::span<const Candidate> candidates);
   bool needs_sharing_hint(std::span<const Candidate> candidates) const;
 
   RunState& run_;

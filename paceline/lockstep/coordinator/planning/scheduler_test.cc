@@ -53,25 +53,18 @@ TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDividedAndTheServersTa
   EXPECT_NE(run.stats.lockstep->reason.find(kWholeBatchHint), std::string::npos);
 }
 
-TEST_F(SchedulerTest, ALoopThatMayPickItsDataByItsCounterStaysOnTheMainWorker) {
+TEST_F(SchedulerTest, AWholeBatchStaysOnTheMainWorkerUnlessThatCannotTrain) {
   measure(kMain);
   measure(kThird);
   for (int i = 0; i < 5; ++i)
     run.step_times.observe(kSecond, {.positions = 4, .step_nanoseconds = 10'000'000}, 3,
                            Traffic::Gradients);
   for (const WorkerId worker : run.roster.present()) set_report(worker, at_step(5, 1));
-  const auto trainers = [&](protocol::AuditResult audit_result, bool may_count) {
-    run.progress.set_rule({12, audit_result});
-    protocol::Enroll script = job.script;
-    script.auditing.may_count = may_count;
-    Job whole(script, run);
-    Scheduler own(run, whole, replication, members, rounds, stragglers);
-    return own.propose({best, kMain}).value().plan.value().workers();
-  };
-  using enum protocol::AuditResult;
-  EXPECT_EQ(trainers(Varies, true), std::vector{kMain});
-  EXPECT_EQ(trainers(Varies, false), std::vector{kSecond});
-  EXPECT_EQ(trainers(Differs, true), std::vector{kSecond});
+  scheduler.take(kMain, {.effect = protocol::Finding::Effect::Multiple, .number = 12});
+  const auto shares = [&] { return scheduler.propose({best, kMain}).value().plan.value().shares; };
+  EXPECT_EQ(shares(), (decltype(Plan::shares){{kMain, 12}}));
+  members.quarantine(kMain);
+  EXPECT_EQ(shares(), (decltype(Plan::shares){{kMain, 0}, {kSecond, 12}}));
 }
 
 TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {

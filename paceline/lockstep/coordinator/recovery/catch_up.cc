@@ -33,11 +33,8 @@ double Replication::copy_seconds(WorkerId worker) const {
                           job.planner_input.bytes({Compression::Sparse, kFinalBits}));
 }
 
-// A late main script must replay every step, and local steps cannot be replayed. So if the run
-// merges, the price for the main worker is infinite, and the run waits for it.
 double Replication::recovery_seconds(WorkerId worker) const {
-  if (!job.planner_input.user.merges) return replay.recovery_seconds(worker);
-  return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
+  return job.planner_input.user.merges ? copy_seconds(worker) : replay.recovery_seconds(worker);
 }
 
 // ---- estimates of a replay ----
@@ -60,20 +57,12 @@ bool Replayer::can_catch_up(WorkerId worker) const {
 }
 
 bool Replayer::prefers_replay(WorkerId worker, std::uint64_t steps) const {
-  return worker == run_.roster.main() ||
-         static_cast<double>(steps) * replay_seconds(worker) < copy_seconds(worker);
+  return static_cast<double>(steps) * replay_seconds(worker) < copy_seconds(worker);
 }
 
-// The price is infinite for a main worker whose part has just become far smaller. Most of its step
-// time may be fixed, so that it only seems late. It would have to replay each missed step just as
-// slowly, and would never catch up.
 double Replayer::recovery_seconds(WorkerId worker) const {
-  const auto share = job_.plan.shares.find(worker);
-  if (worker == run_.roster.main() && share != job_.plan.shares.end() &&
-      !run_.step_times.has_tried(worker, 2 * share->second))
-    return HUGE_VAL;
-  if (can_catch_up(worker)) return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
-  return worker == run_.roster.main() ? HUGE_VAL : copy_seconds(worker);
+  if (!can_catch_up(worker)) return copy_seconds(worker);
+  return std::min(copy_seconds(worker), 2 * replay_seconds(worker));
 }
 
 std::uint64_t Replayer::missed_steps(WorkerId worker) const {
@@ -94,10 +83,6 @@ bool Replayer::is_near(WorkerId worker) const {
   const bool is_loading = its.replayed == 0 && !its.rounds.empty();
   if (!its.replica || is_loading) return false;
   return lag(its) <= 1 + its.replayed / kReplaysForAStep || !can_catch_up(worker);
-}
-
-bool Replayer::is_out_of_room(WorkerId worker) const {
-  return missed_steps(worker) + kReplayWindow >= journal_.capacity();
 }
 
 bool Replayer::needs_means() const {

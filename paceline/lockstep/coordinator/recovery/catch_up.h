@@ -17,8 +17,7 @@ namespace paceline::lockstep {
 // gains on the others. When it is near, a barrier waits for its last steps. If a copy of the state
 // is cheaper, it first loads one, and replays only the steps since.
 //
-// Invariants: (1) a worker for which this fails gets a copy at a barrier; (2) a late main worker
-// replays all steps that the journal has, because it may validate or save after any of them.
+// Invariant: a worker for which this fails gets a copy at a barrier.
 class Replayer {
  public:
   Replayer(const RunState& run, const Job& job, const Journal& journal, Snapshots& snapshots,
@@ -43,8 +42,6 @@ class Replayer {
   void send_step(WorkerId worker, std::uint64_t round);
   bool is_near(WorkerId worker) const;
   double seconds_left(WorkerId worker) const;
-  // The journal will soon drop a step that the worker has not made.
-  bool is_out_of_room(WorkerId worker) const;
 
  private:
   struct Recovery {

@@ -25,7 +25,9 @@ Snapshots::Snapshots(const RunState& run, const protocol::Enroll& script,
 }
 
 bool Snapshots::covers(const protocol::Position& position) const {
-  return replica_ && count_of(replica_->position.trained) >= count_of(position.trained);
+  if (!replica_ || count_of(replica_->position.trained) < count_of(position.trained)) return false;
+  // A loop that may count has also passed the steps that have trained nothing.
+  return !script_.auditing.may_count || replica_->position.step >= position.step;
 }
 
 void Snapshots::fetch(WorkerId worker, Kind kind) {

@@ -20,8 +20,8 @@ struct Round {
   struct Share {
     std::vector<protocol::Part> parts;
     State state = State::Working;
-    bool has_begun = false;
-    Time began{};  // Earliest start of its work on the open exchange.
+    bool is_outlier = false;  // The guard has left out its vector.
+    Time began{};             // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
     double seconds = 0;     // The script's own time, from its report.
     bool is_timed = false;  // Its report has the time of a usual step.

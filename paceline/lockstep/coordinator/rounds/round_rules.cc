@@ -30,7 +30,8 @@ namespace {
 
 // The workers average their gradients in each step.
 //
-// Invariant: a step that loses a worker is aborted, unless a worker forbids that.
+// Invariants: (1) no step counts unless the main script has run it; (2) a step that loses another
+// worker is aborted, unless a worker forbids that or the main loop may count its iterations.
 class GradientRules final : public RoundRules {
  public:
   using RoundRules::RoundRules;
@@ -50,11 +51,16 @@ class GradientRules final : public RoundRules {
     for (const auto& [worker, share] : round.shares) {
       if (share.state == Round::State::Late) open_.drop(worker, round.assign.round);
     }
+    const auto main = round.shares.find(run_.roster.main());
+    if (main != round.shares.end() && main->second.state == Round::State::Dropped &&
+        !main->second.is_outlier)
+      return round.count(Round::State::Finished) == 0;
     const auto is_missed = [&](const auto& entry) {
       const auto& [worker, share] = entry;
       return share.state == Round::State::Dropped && is_needed(round, worker);
     };
-    return std::ranges::any_of(round.shares, is_missed) && can_abort(round);
+    return !parts_.job.script.auditing.may_count && can_abort(round) &&
+           std::ranges::any_of(round.shares, is_missed);
   }
 
   void committed(Round& round, const Round::Exchange& exchange,
@@ -106,8 +112,7 @@ class GradientRules final : public RoundRules {
     wait.is_in_step =
         std::ranges::any_of(wait.awaited, [&](WorkerId id) { return is_needed(round, id); });
     wait.regroup_seconds = parts_.all_reduce.regroup_seconds(round);
-    const bool needs_main = wait.awaited.contains(run_.roster.main()) && !is_main_stalled(round);
-    return needs_main ? std::nullopt : std::optional(wait);
+    return wait;
   }
 
   // The straggler keeps the rounds that can do without it.
@@ -130,15 +135,6 @@ class GradientRules final : public RoundRules {
       if (vector.offer.forbids_abort && round.is_working(worker)) return false;
     }
     return round.count(Round::State::Finished) == 0;
-  }
-
-  // Whether the run may treat the main worker as a straggler. It may not in two cases. Between
-  // two steps, the main script may be validating, and may then end the training. In an epoch's
-  // first step, it tells the others the order of the data.
-  bool is_main_stalled(const Round& round) const {
-    const WorkerId main = run_.roster.main();
-    return round.assign.step > parts_.assigner.epoch_start() &&
-           (round.shares.at(main).has_begun || run_.liveness.is_quiet(main, 0));
   }
 };
 
@@ -177,7 +173,6 @@ class MergeRules final : public RoundRules {
     return steps.size();
   }
 
-  // Nobody can replay the steps of a merge for the main script, so the others wait for it.
   std::optional<Wait> wait_in(const Round& round) const override {
     const double bytes =
         round.count(Round::State::Working) * parts_.job.planner_input.bytes(round.assign.encoding);
@@ -192,7 +187,7 @@ class MergeRules final : public RoundRules {
         wait.awaited.insert(worker);
       }
     }
-    return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
+    return wait;
   }
 };
 

@@ -88,7 +88,7 @@ std::optional<Wait> Rounds::wait() const {
       if (share.state == Round::State::Finished && run_.roster.find(worker)) wait.ready[worker] = 0;
     }
   }
-  return wait.awaited.contains(run_.roster.main()) ? std::nullopt : std::optional(wait);
+  return wait;
 }
 
 // ---- early ends ----
@@ -129,10 +129,8 @@ void Rounds::count_backlog(const protocol::Position& position) {
 
 void Rounds::take(WorkerId worker, const protocol::Begun& begun) {
   parts_.all_reduce.begins_round(worker, begun.round);
-  if (Round* const round = open_.find(worker, {begun.round})) {
-    round->shares[worker].has_begun = true;
+  if (Round* const round = open_.find(worker, {begun.round}))
     round->shares[worker].began = run_.out.now();
-  }
 }
 
 void Rounds::take(WorkerId worker, const protocol::Report& report) {
@@ -218,6 +216,7 @@ void Rounds::check_norms(Round& round) {
     if (!is_refused && round.assign.steps > 0) run_.guard.learn(measure, pushes);
   } else if (const std::optional<WorkerId> outlier = run_.guard.check(measure, pushes)) {
     quarantine_suspect(*outlier, round);
+    round.shares[*outlier].is_outlier = true;
     if (traits_.has_unsent_steps) members_.worsen(*outlier, Health::Corrupt);
     open_.drop(*outlier, round.assign.round);
   }
@@ -260,7 +259,13 @@ void Rounds::commit(Round& round, double weight) {
   }
   message.reduced_flags = reduce_flags(inputs);
   run_.metrics.count_commit(round.count(Round::State::Working));
-  round.tell_all(run_.out, message);
+  for (const auto& [worker, share] : round.shares) {
+    if (share.state != Round::State::Working && share.state != Round::State::Late) continue;
+    protocol::Commit own = message;
+    // The final merge of some workers ends the next round early, but the main loop skips no step.
+    if (worker == run_.roster.main() && own.final_count < inputs.size()) own.final_count = 0;
+    run_.out.send(worker_node(worker), std::move(own));
+  }
   rules_->committed(round, exchange, message);
 }
 

@@ -36,7 +36,7 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until) {
     assign.steps = 0;
     return;
   }
-  assign.is_extra = step_ >= until || (run_.guard.suspect() && !backlog_.empty());
+  assign.is_extra = step_ >= until || (is_backlog_urgent() && !job_.script.auditing.may_count);
   if (assign.is_extra) return round.audit.reset();
   assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
@@ -55,11 +55,18 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until) {
 // The backlog at most doubles a part, so that one step does not take much longer.
 void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   take_steps(round, until);
-  if (round.assign.is_extra) return assign_backlog(round);
+  if (round.assign.is_extra) return assign_backlog(round, step_);
   for (std::uint64_t step = round.assign.step; step < step_; ++step) {
     const bool is_audit = round.audit && step == round.assign.step;
     std::uint64_t begin = step * global_batch_;
+    // A loop that may count gets no extra step, so the backlog displaces this step's positions.
+    if (is_backlog_urgent() && !is_audit) {
+      add(backlog_, {begin, global_batch_});
+      assign_backlog(round, step);
+      continue;
+    }
     for (const auto& [worker, count] : is_audit ? round.audit->shares : job_.plan.shares) {
+      if (count == 0) continue;
       Round::Share& share = round.shares[worker];
       share.parts.push_back({step, {std::exchange(begin, begin + count), count}});
       const std::uint64_t capacity = run_.roster.at(worker).script.capacity;
@@ -69,18 +76,18 @@ void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   }
 }
 
-// An extra step must make progress. If the backlog's first range fits no share and cannot be cut,
+// The step must make progress. If the backlog's first range fits no share and cannot be cut,
 // the worker with the most memory takes it.
-void SampleAssigner::assign_backlog(Round& round) {
+void SampleAssigner::assign_backlog(Round& round, std::uint64_t step) {
   const std::uint64_t before = count_of(backlog_);
   for (const auto& [worker, share] : job_.plan.shares) {
-    add_backlog(round.shares[worker], step_, share);
+    add_backlog(round.shares[worker], step, share);
   }
   if (backlog_.empty() || count_of(backlog_) < before) return;
   const auto largest = std::ranges::max_element(round.shares, {}, [&](const auto& entry) {
-    return run_.roster.at(entry.first).script.capacity;
+    return job_.plan.trains(entry.first) ? run_.roster.at(entry.first).script.capacity : 0;
   });
-  add_backlog(largest->second, step_, backlog_front().count);
+  add_backlog(largest->second, step, backlog_front().count);
 }
 
 // Returns the backlog's first positions that lie in one window.

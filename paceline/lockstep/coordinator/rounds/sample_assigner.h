@@ -16,7 +16,6 @@ class SampleAssigner {
   SampleAssigner(const RunState& run, const Job& job) : run_(run), job_(job) {}
 
   std::uint64_t next_step() const { return step_; }
-  std::uint64_t epoch_start() const { return epoch_start_; }
   void begin_at(const protocol::Position& position, std::uint64_t epoch);
 
   // Fills the round with steps before `until`, or else with an extra step for the backlog.
@@ -24,7 +23,8 @@ class SampleAssigner {
 
  private:
   void take_steps(Round& round, std::uint64_t until);
-  void assign_backlog(Round& round);
+  void assign_backlog(Round& round, std::uint64_t step);
+  bool is_backlog_urgent() const { return run_.guard.suspect() && !backlog_.empty(); }
   protocol::Range backlog_front() const;
   void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t max_count);
 

@@ -72,7 +72,8 @@ void Findings::judge(const protocol::Position& position) {
           {kMerged, "the workers have made steps of their own, and merged their models"});
     if (std::ranges::all_of(metrics_.stats().lockstep->differences, core::is_statistical))
       metrics_.add_difference(
-          {kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
+          {kIncomplete,
+           "a step has counted without the samples of a worker, because it could not be repeated"});
   }
 }
 

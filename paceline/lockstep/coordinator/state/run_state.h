@@ -27,7 +27,8 @@ struct Options {
   std::optional<std::uint64_t> merge_steps = {};
   bool forces_sharing = false;
   bool must_split = false;
-  bool takes_over = true;  // Otherwise the run waits for late workers.
+  bool takes_over = true;      // Otherwise the run waits for late workers.
+  bool awaits_restart = true;  // The steps wait for a main worker that starts again.
   bool is_exact = false;
   std::optional<Compression> compression = {};
   core::Transport transport = core::Transport::Auto;

@@ -52,12 +52,6 @@ std::optional<sync::StepTime> StepTimes::bound(WorkerId worker) const {
   return sync::StepTime{trial.audit_pass->seconds / 4, trial.audit_pass->pace()};
 }
 
-bool StepTimes::has_tried(WorkerId member, std::uint64_t positions) const {
-  return std::ranges::all_of(records_.at(member).trial.passes, [&](const Pass& pass) {
-    return pass.positions <= 2 * static_cast<double>(positions);
-  });
-}
-
 bool StepTimes::is_new_size(WorkerId member, std::uint64_t positions) const {
   const std::vector<std::uint64_t>& sizes = records_.at(member).resizes.sizes();
   return positions > 0 && !sizes.empty() && std::ranges::count(sizes, positions) == 0;

@@ -21,8 +21,6 @@ class StepTimes {
   // Returns the seconds of its newest whole steps, or null if it has made fewer than two.
   std::optional<double> whole_step(WorkerId member) const;
   std::uint64_t steps(WorkerId member) const { return records_.at(member).steps; }
-  // Whether the worker's last steps had at most twice as many positions.
-  bool has_tried(WorkerId member, std::uint64_t positions) const;
   // Whether the worker has made steps, but none with this many positions.
   bool is_new_size(WorkerId member, std::uint64_t positions) const;
   // Returns a candidate with only the measured fields.

@@ -46,7 +46,7 @@ class CounterWatch(Watcher):
     - If a script has a `Dependency` and one of its mismatches happens anyway, the result differs.
     - If a script has `PrivateState` and a mismatch happens, the result is unchecked.
     - If a script leaves its loop in an aborted step, the result differs.
-    - If the main script leaves its loop after it was idle for the epoch, the result is unchecked.
+    - If another worker succeeds the main one, the result is unchecked, unless the script has that declaration.
 
     Under a policy, only the first rule applies.
 
@@ -145,8 +145,6 @@ class CounterWatch(Watcher):
             self._report(effect, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count")
         if self._cursor.is_in_epoch:
             self.end_loop(left=step)
-        elif not self._cursor.is_behind:
-            self._leave_dummy_window()
 
     def end_training(self, left: Step | None = None) -> None:
         self.end_loop(left)
@@ -155,21 +153,9 @@ class CounterWatch(Watcher):
 
     # ---- private ----
 
-    def _leave_dummy_window(self) -> None:
-        """The script has been idle for an epoch, and now leaves its loop.
-
-        If the others have not left theirs, the decision may be late.
-        """
-        setup, progress = self._setup, self._replica.progress
-        is_epoch_complete = progress.step - progress.epoch_start == setup.epoch_steps
-        if setup.has_own_loop and setup.settings.is_main_now and is_epoch_complete:
-            text = (
-                "the main script has left its loop after it was idle for the epoch, so alone it may stop earlier. "
-                "Stop on all workers"
-            )
-            self._report(Effect.UNCHECKED, "late_stop", text)
-
     def _note_contribution(self) -> None:
+        if self._may_count and self._setup.settings.rank and self._setup.settings.is_main_now:
+            self._report_count(f"the main worker was lost, and its successor's counter may differ. {_fix()}")
         mismatch = self._tracker.first
         if not (mismatch and self._may_count):
             return
