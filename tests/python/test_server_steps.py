@@ -20,7 +20,7 @@ X = torch.randn(8, 3, generator=torch.Generator().manual_seed(0))
 class Script:
     """Its loader has one batch of 8 samples. The worker gets the first `samples`."""
 
-    def __init__(self, monkeypatch, model, *optimizers, samples=4, has_own_loop=True, options=None, **settings):
+    def __init__(self, monkeypatch, model, *optimizers, samples=4, options=None, **settings):
         self.servers = servers = FakeServers([0, 8], {"step": 0, "epoch": 0})
         servers.worker.next = lambda until: (servers.next(until)[0], (servers.positions[0], samples))
         servers.worker.end_step = lambda groups, *rest: self._end_step(groups, *rest)
@@ -31,7 +31,6 @@ class Script:
         self.session.configure(depends_on_iteration_count=False, **options or {})
         self.loader = torch.utils.data.DataLoader(X, 8)
         LoaderLoop(self.session, self.loader, 1)
-        self.session.configure(has_own_loop=has_own_loop)
 
     def _end_step(self, groups, *rest):
         self.servers.end_step(groups, *rest)
@@ -92,8 +91,8 @@ def test_a_hook_may_clip_but_may_not_change_the_gradient_of_a_part(monkeypatch):
     [
         ({"rank": 0}, True),
         ({"rank": 1}, False),
-        ({"rank": 1, "policy": "bsp", "has_own_loop": False}, False),
-        ({"rank": 1, "has_own_loop": False}, True),
+        ({"rank": 1, "policy": "bsp"}, False),
+        ({"rank": 1, "policy": "bsp", "options": {"split_batches": False}}, True),
         ({"rank": 1, "options": {"split_batches": False}}, True),
         ({"rank": 1, "policy": "backup:1"}, True),
     ],

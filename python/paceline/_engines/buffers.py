@@ -83,5 +83,4 @@ def pushed_buffers(model: FlatModel, settings: Settings, enrollment: Enrollment)
 def _has_main_in_each_step(settings: Settings, enrollment: Enrollment) -> bool:
     if enrollment.data_set is not None or settings.policy.partition(":")[0] in _DROPS_STRAGGLERS:
         return False
-    has_own_loop = not enrollment.auditing.can_add_dry_runs
-    return settings.policy == "bsp" or (has_own_loop and 2 * enrollment.min_part <= enrollment.global_batch)
+    return 2 * enrollment.min_part <= enrollment.global_batch  # It gets a part of each divided batch (ADR 36).
