@@ -13,7 +13,7 @@ import torch
 
 from paceline._base.backend import Backend, Effect
 from paceline._state.replica import Replica, is_known_optimizer
-from paceline._state.tensors import FlatModel, parameters_of, sample_of, tensors_in
+from paceline._state.tensors import FlatModel, sample_of, tensors_in
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
@@ -70,7 +70,8 @@ def _copied_parameter(holder: object, model: FlatModel) -> str | None:
         if tensor.is_floating_point() and tensor.layout is torch.strided and tensor.data_ptr() not in addresses
     ]
     # A few values could be close by chance, so this compares only the optimizer's largest parameter that is not 0.
-    own = set(parameters_of(holder)) if isinstance(holder, torch.optim.Optimizer) else set(model.parameters)
+    groups = getattr(holder, "param_groups", [{"params": model.parameters}])  # A wrapper may have none.
+    own = {weight for group in groups for weight in group["params"]}
     for weight in sorted(filter(own.__contains__, model.parameters), key=torch.Tensor.numel, reverse=True):
         if (sample := _sample(weight)).any():
             alike = [tensor for tensor in held if tensor.numel() == weight.numel()]
