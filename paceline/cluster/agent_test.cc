@@ -59,6 +59,24 @@ TEST(AgentTest, ARunWaitsForItsScriptAndFailsWithIt) {
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Failed);
 }
 
+TEST(AgentTest, EachHostWaitsForItsScriptsOnPartitionedDataAndFailsWithThem) {
+  for (const int code : {0, 1}) {
+    Rig rig = training(2);
+    rig.say(1, worker(2), HoldsPartitions{});
+    rig.say(0, worker(0), ScriptEnded{});
+    rig.run(1s);
+    rig.end(0, kCoordinator, 0);
+    rig.end(0, worker(0), 0);
+    rig.run(1s);
+    rig.say(1, worker(2), core::Stop{ExitCode::Ok, "the run has ended"});
+    rig.run(2h);
+    EXPECT_EQ(exit_of(rig, 0), ExitCode::Ok);
+    EXPECT_EQ(exit_of(rig, 1), std::nullopt);
+    rig.end(1, worker(2), code);
+    EXPECT_EQ(exit_of(rig, 1), code == 0 ? ExitCode::Ok : ExitCode::Failed);
+  }
+}
+
 Rig with_main_first(std::uint32_t hosts) {
   Rig rig({.is_script = true, .main_first = true, .engine = core::Engine::Lockstep}, hosts);
   rig.stats = {};

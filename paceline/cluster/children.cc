@@ -22,6 +22,7 @@ struct Notes {
   void operator()(const core::Stop& stop) const { child.stop = stop; }
   void operator()(const WorkerRefused& refused) const { child.refusal = refused; }
   void operator()(const ReachedLoop&) const { child.has_reached_loop = true; }
+  void operator()(const HoldsPartitions&) const { child.holds_partitions = true; }
   void operator()(const ScriptRefused&) const { child.is_script_refused = true; }
   void operator()(const ScriptEnded& ended) const { child.script_end = ended.exit_code; }
   void operator()(const ActsAsMain&) const { child.acts_as_main = child.is_main; }

@@ -28,6 +28,7 @@ struct Child {
   bool is_main = false;
   bool acts_as_main = false;  // It has started as the main worker, or has said ActsAsMain since.
   bool has_reached_loop = false;
+  bool holds_partitions = false;
   bool is_script_refused = false;
   std::optional<ExitCode> script_end = {};
   std::optional<WorkerRefused> refusal = {};

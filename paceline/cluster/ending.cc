@@ -45,7 +45,9 @@ void Ending::force_exit() {
   }
   has_told_the_others();
   close_->exit.grace = {};
-  if (close_->exit.exit_code == ExitCode::Ok && workers_.main_script() != nullptr)
+  const bool kills_script =
+      workers_.main_script() != nullptr || !workers_.partition_holders().empty();
+  if (close_->exit.exit_code == ExitCode::Ok && kills_script)
     close_->exit.exit_code = signal_->exit_code;
   exit();
 }
@@ -65,7 +67,7 @@ void Ending::advance() {
   if (!close_ || !has_told_the_others()) return;
   const bool awaits_cache = close_->awaits_cache && !workers_.have_stopped() &&
                             !parts_.turn.has_come(close_->since + kWritingCache);
-  if (!awaits_cache && !awaits_main_script()) exit();
+  if (!awaits_cache && !awaits_main_script() && !awaits_partition_holders()) exit();
 }
 
 // ---- without a leader ----
@@ -138,7 +140,7 @@ void Ending::consider_leaving() {
     const bool may_be_cancelled =
         may_be_eviction(*signal_, options) && !turn.has_come(signalled_ + options.election_timeout);
     if (may_be_cancelled) return;
-    turn.notify("this machine leaves the run; the others go on");
+    turn.notify("this machine leaves the run");
     return begin_to_leave(signal_->exit_code, "this machine leaves", true);
   }
   const std::optional<ExitCode> outcome = workers_.outcome();
@@ -195,7 +197,7 @@ void Ending::leave() {
   const Host* const voter = (is_out ? consensus_.latest() : map).find(parts_.self);
   if (voter != nullptr && voter->votes && !is_late) return;
   close_ = {.exit = {.exit_code = leave_->exit_code,
-                     .why_no_model = "the run goes on without this machine",
+                     .why_no_model = "this machine has left the run",
                      .grace = kScriptGrace,
                      .is_cut_off = is_needed && minority_.is_alone()},
             .since = turn.now,
@@ -282,6 +284,21 @@ bool Ending::awaits_main_script() {
   return true;
 }
 
+// After a complete training on partitioned data, each script may test and save its model.
+bool Ending::awaits_partition_holders() {
+  if (close_->exit.exit_code != ExitCode::Ok || close_->end.exit_code != ExitCode::Ok || leave_)
+    return false;
+  Turn& turn = parts_.turn;
+  // A worker answers the stop at once, unless its process is frozen.
+  const bool is_awake = std::ranges::any_of(workers_.partition_holders(), [&](const Child* script) {
+    return script->stop || !turn.has_come(close_->since + kScriptGrace);
+  });
+  if (is_awake && turn.has_come(close_->since + kScriptGrace) &&
+      !std::exchange(close_->has_said_waiting, true))
+    turn.notify("waiting for this machine's scripts to end. Ctrl+C now kills them");
+  return is_awake;
+}
+
 // After a stop request, only the main script's own host sees whether that script has ended well.
 bool Ending::is_script_cut_short() const {
   const ClusterMap& map = consensus_.latest();
@@ -303,6 +320,11 @@ void Ending::exit() {
     exit.exit_code = ExitCode::Failed;
     exit.error = {Code::Unavailable, *workers_.late_failure()};
     exit.revokes_final = true;
+  }
+  if (exit.exit_code == ExitCode::Ok && close_->end.exit_code == ExitCode::Ok &&
+      workers_.holder_failure()) {
+    exit.exit_code = ExitCode::Failed;
+    exit.error = {Code::Unavailable, *workers_.holder_failure()};
   }
   // A signal may have cut the script's last work short.
   if (exit.exit_code != ExitCode::Ok || signal_) exit.has_finished = false;

@@ -65,6 +65,7 @@ class Ending {
   void close(Close close);
   bool has_told_the_others();
   bool awaits_main_script();
+  bool awaits_partition_holders();
   bool is_script_cut_short() const;
   bool has_main_worker() const;
   void exit();

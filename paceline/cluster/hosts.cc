@@ -70,8 +70,7 @@ std::string news_of(const Host* before, const Host& host, bool leads) {
     case Presence::Active:
       return leads ? " is back, and follows this one from now on" : " is back";
     case Presence::Lost:
-      return host.has_restarted ? " has restarted"
-                                : " does not answer; the others go on without it";
+      return host.has_restarted ? " has restarted" : " does not answer, and counts as lost";
     case Presence::Leaving:
       return " leaves the run";
     case Presence::Expelled:

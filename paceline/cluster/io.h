@@ -45,6 +45,8 @@ struct WorkerRefused {
 };
 // A script has asked for its first batch.
 struct ReachedLoop {};
+// A script trains on partitioned data. It continues after the training, like the main script.
+struct HoldsPartitions {};
 // A script ends with an error of Paceline's own, which names its cause.
 struct ScriptRefused {};
 // A script makes no more steps. The main worker says so, and stays until the model is saved. The
@@ -60,9 +62,9 @@ struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
-using Event =
-    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, core::Stop, WorkerRefused,
-                 ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed, ReachedLoop, ScriptRefused>;
+using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, core::Stop,
+                           WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed,
+                           ReachedLoop, ScriptRefused, HoldsPartitions>;
 
 // ---- what people and new hosts ask ----
 

@@ -17,7 +17,8 @@ void LinkAdvice::advance(const ClusterMap& map, const core::RunStats* stats) {
     return last_.reset();
   if (last_ && parts_.turn.now - last_->at < kWindow) return;
   const Traffic traffic = measure(map, *stats);
-  if (last_ && last_->busy.size() == traffic.busy.size()) judge(map, *last_, traffic);
+  if (last_ && last_->busy.size() == traffic.busy.size())
+    judge(map, *last_, traffic, !stats->partitions.empty());
   last_ = traffic;
 }
 
@@ -35,7 +36,8 @@ LinkAdvice::Traffic LinkAdvice::measure(const ClusterMap& map, const core::RunSt
   return traffic;
 }
 
-void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traffic& after) {
+void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traffic& after,
+                       bool is_partitioned) {
   constexpr double kMostlyBusy = 0.7;
   constexpr double kFull = 0.6;    // For both directions together, because BSP uses one at a time.
   constexpr double kBeyond = 1.5;  // The servers' links are faster than any that was measured.
@@ -65,11 +67,13 @@ void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traff
 
   const double needed = std::ceil(static_cast<double>(holders) / busy);
   has_advised_ = true;
-  parts_.turn.notify(cat("the link of ", name_of(map, map.shards.front()),
-                         " limits the run: the workers of other machines compute at most ",
-                         fixed(100 * busy, 0),
-                         "% of the time. To share its traffic, add --set cluster.server_hosts=",
-                         fixed(std::min(needed, static_cast<double>(max_holders)), 0)));
+  parts_.turn.notify(cat(
+      "the link of ", name_of(map, map.shards.front()),
+      " limits the run: the workers of other machines compute at most ", fixed(100 * busy, 0),
+      "% of the time. To share its traffic, add --set cluster.server_hosts=",
+      fixed(std::min(needed, static_cast<double>(max_holders)), 0),
+      is_partitioned ? ". More hosts then see each host's gradients, which can reveal its samples"
+                     : ""));
 }
 
 }  // namespace paceline::cluster

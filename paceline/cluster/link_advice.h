@@ -27,7 +27,8 @@ class LinkAdvice {
     std::map<std::uint32_t, Duration> busy = {};  // By rank.
   };
   Traffic measure(const ClusterMap& map, const core::RunStats& stats) const;
-  void judge(const ClusterMap& map, const Traffic& before, const Traffic& after);
+  void judge(const ClusterMap& map, const Traffic& before, const Traffic& after,
+             bool is_partitioned);
 
   Parts parts_;
   std::optional<Traffic> last_;

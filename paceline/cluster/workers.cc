@@ -142,6 +142,12 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   if (may_start) advise_main_first(map, child);
   if (is_main_script(child) && ends_the_run(map, slot, child)) return;
 
+  const bool has_outlived_run = child.holds_partitions && !may_start && !has_left(child);
+  if (has_outlived_run && child.ended->signal == 0 && !child.has_ended_well()) {
+    holder_failure_ = cat("the script of ", to_string(slot.report.node),
+                          " has failed with exit code ", child.ended->exit_code);
+  }
+
   ++slot.report.deaths;
   slot.report.last = death_of(*child.ended);
   // Leaving on request is not a failure, and the run has said why it refuses a worker.
@@ -223,6 +229,7 @@ void Workers::start_anew() {
   }
   script_end_.reset();
   late_failure_.reset();
+  holder_failure_.reset();
   heard_end_.reset();
 }
 
@@ -268,6 +275,15 @@ const Child* Workers::main_script() const {
     if (child != nullptr && is_main_script(*child)) return child;
   }
   return nullptr;
+}
+
+std::vector<const Child*> Workers::partition_holders() const {
+  std::vector<const Child*> holders;
+  for (const auto& [node, slot] : slots_) {
+    const Child* const child = parts_.children.living(node);
+    if (child != nullptr && child->holds_partitions && !child->is_main) holders.push_back(child);
+  }
+  return holders;
 }
 
 }  // namespace paceline::cluster

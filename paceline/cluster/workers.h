@@ -3,6 +3,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <vector>
 
 #include "paceline/cluster/parts.h"
 #include "paceline/cluster/restarts.h"
@@ -31,12 +32,15 @@ class Workers {
   bool have_stopped() const;  // No worker takes part in the run any more.
   // Once no worker will run again, this returns the exit code that their ends call for.
   std::optional<ExitCode> outcome() const;
-  const Child* main_script() const;  // Null unless it runs on this host now.
+  const Child* main_script() const;                     // Null unless it runs on this host now.
+  std::vector<const Child*> partition_holders() const;  // The other scripts that still run.
   bool has_main_script_ended_well() const {
     return script_end_ && script_end_->end.exit_code == ExitCode::Ok;
   }
   // The main script has failed after its training.
   const std::optional<std::string>& late_failure() const { return late_failure_; }
+  // Another script on partitioned data has failed after the training.
+  const std::optional<std::string>& holder_failure() const { return holder_failure_; }
   // A coordinator has told a worker that the run is over.
   const std::optional<RunEnd>& heard_end() const { return heard_end_; }
 
@@ -69,6 +73,7 @@ class Workers {
   std::map<NodeId, Slot> slots_;
   std::optional<ScriptEnd> script_end_;
   std::optional<std::string> late_failure_;
+  std::optional<std::string> holder_failure_;
   std::optional<RunEnd> heard_end_;
   bool has_reached_loop_ = false;  // A script on this host has.
   bool has_said_waiting_ = false;

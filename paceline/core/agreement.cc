@@ -224,7 +224,9 @@ Status refuse_data(const Differences& found, const Profile& own, const Profile& 
   if (is_partitioned) {
     return differs(found.text,
                    "partitions with one name must be equal copies, so a random split needs a seed. "
-                   "All hosts must number the classes alike: for an ImageFolder, create all class "
+                   "All hosts need the same classes, buffers and class weights. Derive them from "
+                   "all data, with paceline.partitioned(data, totals=f), and set a seed for random "
+                   "ones. For an ImageFolder, create all class "
                    "folders on each host, and pass allow_empty=True");
   }
   if (own.machine == first.machine) {
@@ -346,6 +348,13 @@ Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& firs
                    std::string(kSameScript));
   }
   return check(own, first);
+}
+
+Status check_agreement(const protocol::StepFacts& own, const protocol::StepFacts& first) {
+  const Differences found = unaccepted(
+      mismatches(own.profile.facts, first.profile.facts), own.profile, first.profile, true,
+      {cat("on ", shown(own.profile.machine)), cat("on ", shown(first.profile.machine))});
+  return found.text.empty() ? Status{} : refuse_data(found, own.profile, first.profile, true);
 }
 
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& own,

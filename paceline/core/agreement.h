@@ -31,6 +31,7 @@ inline constexpr std::array<std::string_view, 6> kTopics = {"data",     "model",
 // Fails if the worker would make the result wrong. The error names both values and the way out.
 Status check_agreement(const protocol::Join& own, const protocol::Join& first);
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first);
+Status check_agreement(const protocol::StepFacts& own, const protocol::StepFacts& first);
 
 // Fails if a C++ worker describes other data than the first worker or the checkpoint does.
 Status check_inputs(const protocol::Join& own, const std::string& of_run);

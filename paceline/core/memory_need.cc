@@ -62,7 +62,9 @@ double quantization_copies(const HostLoad& load) {
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
   if (!load.is_lockstep && load.server_share > 0)
-    ways += "spread the servers over more machines with --set cluster.server_hosts=N, ";
+    ways +=
+        "spread the servers over more machines with --set cluster.server_hosts=N (all of them then "
+        "see the gradients), ";
   return ways + "freeze the parameters that need no training, or use a machine with more memory";
 }
 

@@ -1,6 +1,8 @@
 #include "paceline/core/run_stats.h"
 
 #include <algorithm>
+#include <set>
+#include <string_view>
 
 #include "paceline/base/text.h"
 
@@ -108,6 +110,21 @@ bool add_reason(std::vector<Difference>& reasons, Difference reason) {
   if (is_known || reasons.size() >= kMaxReasons) return false;
   reasons.push_back(std::move(reason));
   return true;
+}
+
+bool could_train_alone(const RunStats& stats) {
+  if (stats.model.data_set.partitions.names.size() < 2) return true;
+  std::map<std::string_view, std::size_t> held;  // Partitions by machine.
+  for (const PartitionStats& partition : stats.partitions) {
+    std::set<std::string_view> machines;
+    for (const WorkerId holder : partition.holders) {
+      if (holder.value < stats.workers.size()) machines.insert(stats.workers[holder.value].machine);
+    }
+    for (const std::string_view machine : machines) {
+      if (++held[machine] == stats.partitions.size()) return true;
+    }
+  }
+  return false;
 }
 
 }  // namespace paceline::core

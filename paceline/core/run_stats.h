@@ -239,8 +239,8 @@ struct ModelStats {
   std::uint64_t max_shards = 0;    // Number of pieces into which it can be cut. 0 means unknown.
   bool has_stopped_early = false;  // Training has ended because the test loss stopped falling.
   std::uint64_t table_floats = 0;  // The part of `parameter_count` that is sent as rows.
-  std::string optimizer_problem = {};      // The last rollback of the optimizer state, or empty.
-  protocol::DataPartitions data_set = {};  // A script's partitioned training set (ADR 33).
+  std::string optimizer_problem = {};  // The last rollback of the optimizer state, or empty.
+  protocol::DataSet data_set = {};     // A script's partitioned training set (ADR 33).
   bool operator==(const ModelStats&) const = default;
 };
 
@@ -347,6 +347,9 @@ struct RunStats {
 // Returns the smallest v such that at least `share` of the pushes have a staleness of at most v.
 // Returns 0 if there are no pushes.
 std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, double share);
+
+// Returns false if a script's data is partitioned, and no machine holds all of it.
+bool could_train_alone(const RunStats& stats);
 
 // A duration that a peer has reported. The limit of 13 days keeps all sums within range.
 inline Duration duration_of(std::uint64_t nanoseconds) {

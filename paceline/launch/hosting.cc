@@ -203,8 +203,14 @@ void invite(const Hosting& hosting, const std::vector<net::JoinToken>& keys) {
                    : cat("other machines can join this run", also, ". On each");
   const std::string& words = *hosting.invitation;
   const char* const gap = hosting.invitation_file.empty() ? "\n    " : " ";  // `--on` has no room.
+  // No script has run yet, so nobody knows whether its data is partitioned.
+  const bool may_be_partitioned = hosting.config.is_script() && hosting.config.sync.policy == "bsp";
+  const bool has_arguments =
+      words.find(' ') != std::string::npos && hosting.invitation_file.empty();
   notify(cat(who, ", type:", gap, "paceline join ", net::to_string(keys.front()),
              words.empty() ? "" : " ", words));
+  if (may_be_partitioned && has_arguments)
+    notify("those are this machine's arguments. A machine with its own data may need other ones");
 }
 
 HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Session& session) {

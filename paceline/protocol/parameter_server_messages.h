@@ -192,18 +192,31 @@ struct DataPartitions {
 inline constexpr std::uint32_t kMaxPartitions = 1024;
 inline constexpr std::size_t kMaxPartitionName = 200;  // bytes
 
+// One entry of a script's totals, such as the samples of each class.
+struct Total {
+  std::string name;
+  std::string form;  // Type and shape. Only totals of the same form can be added.
+  std::vector<double> values;
+  bool operator==(const Total&) const = default;
+};
+using Totals = std::vector<Total>;
+inline constexpr std::size_t kMaxTotalValues = 1U << 14U;  // Limit for all entries together.
+inline constexpr std::size_t kMaxTotalText = 200;          // Bytes of a name or a form.
+
 // A script with partitioned data states its partitions, long before it joins (ADR 33). The answer
 // is DataSet, or Expelled.
 struct OwnPartitions {
   std::string machine;        // Name of the script's host.
   DataPartitions partitions;  // Sizes and ascending names of the script's own partitions.
   bool is_named = true;       // Otherwise the one partition has its host's name, and no copies.
+  std::vector<Totals> totals = {};  // [own partitions] Empty if the script asks for no totals.
   bool operator==(const OwnPartitions&) const = default;
 };
 // The whole training set, with the script's own partitions as the held ones. It lists a single
 // partition too.
 struct DataSet {
-  DataPartitions partitions;
+  DataPartitions partitions = {};
+  Totals totals = {};  // Sums over all partitions, sorted by name.
   bool operator==(const DataSet&) const = default;
 };
 
@@ -334,6 +347,8 @@ struct Parameters {
   CompressionSpec push_compression = {};  // For the push of this step.
   bool push_has_feedback = false;         // The push includes the rounding error of the last one.
   RowFormat rows = {};
+  // Weighted mean of Reduction::loss in the server's last update, if all its pushes have one.
+  std::optional<double> loss = {};
   bool operator==(const Parameters&) const = default;
 };
 
@@ -364,6 +379,7 @@ struct Reduction {
   std::optional<double> weight = {};  // Such as tokens. By default a push counts by its samples.
   float max_norm = 0;                 // With 0 the norm is not clipped.
   float max_value = 0;                // With 0 the values are not clipped.
+  std::optional<double> loss = {};    // The loss that belongs to the gradient.
   bool operator==(const Reduction&) const = default;
 };
 
@@ -568,6 +584,25 @@ struct LearningRates {
   std::uint64_t step = 0;     // Counted from the run's start.
   std::vector<double> rates;  // [groups]
   bool operator==(const LearningRates&) const = default;
+};
+
+// With partitioned data, each script continues after the training, with the weights that the main
+// script keeps. The main script names them to the others, through the coordinator. Another script
+// sends the step whose weights it has. Once all have the final ones, the main script gets its final
+// message back, and may end the run.
+struct TrainingResult {
+  std::uint64_t step = 0;  // Steps that the main script has finished, counted like its own.
+  // The step whose weights it would load at the end. Without one, it keeps the last weights.
+  std::optional<std::uint64_t> best_step = {};
+  bool is_final = false;  // The training has ended.
+  bool operator==(const TrainingResult&) const = default;
+};
+
+// A script with partitioned data states the facts that only a forward pass shows, before its first
+// push. They are the class weights of its loss.
+struct StepFacts {
+  Profile profile;
+  bool operator==(const StepFacts&) const = default;
 };
 
 // ---- evaluation ----

@@ -180,8 +180,23 @@ inline std::string_view validate(const DataPartitions& partitions) {
   return require(ascends && (held.empty() || held.back() < sizes.size()),
                  "held partitions that are unknown or out of order");
 }
+inline std::string_view validate(const Total& total) {
+  return require(std::max(total.name.size(), total.form.size()) <= kMaxTotalText,
+                 "a total whose name is too long");
+}
+inline bool has_too_many_values(const Totals& totals) {
+  std::size_t count = 0;
+  for (const Total& total : totals) count += std::max<std::size_t>(1, total.values.size());
+  return count > kMaxTotalValues;
+}
+inline std::string_view validate(const DataSet& set) {
+  return require(!has_too_many_values(set.totals), "too many totals");
+}
 inline std::string_view validate(const OwnPartitions& own) {
   const std::vector<std::string>& names = own.partitions.names;
+  if (!own.totals.empty() && own.totals.size() != names.size())
+    return "totals that do not fit the partitions";
+  if (std::ranges::any_of(own.totals, has_too_many_values)) return "too many totals";
   const bool ascends = std::ranges::adjacent_find(names, std::greater_equal{}) == names.end();
   return require(ascends && !names.empty(), "no partitions, or names that are out of order");
 }

@@ -214,6 +214,16 @@ Exchange::Answer Exchange::await_rates(std::uint64_t step, protocol::LearningRat
   return !rates.rates.empty() && rates.step >= step ? Answer::Return : Answer::Wait;
 }
 
+std::optional<protocol::TrainingResult> Exchange::main_result() {
+  const MutexLock lock(mutex_);
+  return main_result_;
+}
+
+std::optional<double> Exchange::loss() {
+  const MutexLock lock(mutex_);
+  return loss_;
+}
+
 core::Stop Exchange::ending() {
   const MutexLock lock(mutex_);
   return over_.value_or(core::Stop{});
@@ -229,6 +239,8 @@ void Exchange::leased(const protocol::Lease& samples) {
 void Exchange::heard(const protocol::Message& message) {
   const MutexLock lock(mutex_);
   if (const auto* welcome = std::get_if<protocol::Welcome>(&message)) start_ = welcome->start;
+  if (const auto* head = std::get_if<protocol::Parameters>(&message)) loss_ = head->loss;
+  if (const auto* result = std::get_if<protocol::TrainingResult>(&message)) main_result_ = *result;
   if (const auto* rates = std::get_if<protocol::LearningRates>(&message)) {
     rates_ = *rates;
     changed_.notify_all();

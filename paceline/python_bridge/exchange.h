@@ -88,6 +88,10 @@ class Exchange final : public parameter_server::Trainer {
   // Waits a moment for the main script's rates of `step` or a later one. Returns Return with them,
   // Wait or Over.
   Answer await_rates(std::uint64_t step, protocol::LearningRates& rates) PACELINE_EXCLUDES(mutex_);
+  // Returns the main script's last message of that kind. It does not wait.
+  std::optional<protocol::TrainingResult> main_result() PACELINE_EXCLUDES(mutex_);
+  // Returns protocol::Parameters::loss of the newest parameters.
+  std::optional<double> loss() PACELINE_EXCLUDES(mutex_);
   // Returns why the run has ended, after the answer Over.
   core::Stop ending() PACELINE_EXCLUDES(mutex_);
   // The script will not call again, whatever the last answer asked of it.
@@ -143,6 +147,8 @@ class Exchange final : public parameter_server::Trainer {
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   protocol::LearningRates rates_ PACELINE_GUARDED_BY(mutex_);  // The main script's last ones.
+  std::optional<protocol::TrainingResult> main_result_ PACELINE_GUARDED_BY(mutex_);
+  std::optional<double> loss_ PACELINE_GUARDED_BY(mutex_);
   parameter_server::ForScript news_ PACELINE_GUARDED_BY(mutex_);
   parameter_server::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };

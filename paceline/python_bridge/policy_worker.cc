@@ -26,9 +26,11 @@ parameter_server::TrainerInfo info_of(const nlohmann::json& description) {
   info.memory = memory_of(description);
   info.has_script_state = true;
   if (const nlohmann::json& data = description.at("data_set"); !data.is_null()) {
-    const protocol::DataPartitions set{data.at("sizes"), data.at("held"), data.at("names")};
+    protocol::DataSet set{{data.at("sizes"), data.at("held"), data.at("names")}};
+    for (const nlohmann::json& total : data.at("totals"))
+      set.totals.push_back({total.at(0), total.at(1), total.at(2)});
     info.inputs = parameter_server::data_set_text(set);
-    if (set.sizes.size() > 1) info.partitions = set;
+    if (set.partitions.sizes.size() > 1) info.partitions = set.partitions;
   }
   return info;
 }
@@ -84,6 +86,7 @@ Result<std::unique_ptr<PolicyWorker>> PolicyWorker::join(
 PolicyWorker::PolicyWorker(runtime::EmbeddedWorker worker, parameter_server::TrainerInfo info,
                            parameter_server::OptimizerStart start)
     : folder_(worker.folder), exchange_(std::move(info), std::move(start)) {
+  if (!exchange_.info().partitions.sizes.empty()) news_.add(cluster::HoldsPartitions{});
   worker.news = &news_;
   worker.on_samples = [this](const protocol::Lease& samples) { exchange_.leased(samples); };
   worker.on_message = [this](const protocol::Message& message) { exchange_.heard(message); };
@@ -117,6 +120,13 @@ void PolicyWorker::tell(core::FromScript said) {
   if (!has_left_) news_.add(std::move(said));
 }
 
+Status PolicyWorker::state_facts(const std::string& description) {
+  return with_description(description, [&](const nlohmann::json& given) -> Status {
+    tell({protocol::StepFacts{profile_of(given)}});
+    return {};
+  });
+}
+
 // The run ends with its main script, whose worker answers until the model is saved.
 Exchange::Answer PolicyWorker::finish(bool has_failed) {
   const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps this script waiting.
@@ -139,6 +149,22 @@ Exchange::Answer PolicyWorker::await_optimizer(std::span<float> vectors, std::sp
   if (answer == Over) state = saved_state(folder_, exchange_.info());
   return copy_optimizer(state, exchange_.info().parameter_count(), vectors, scalars) ? Return
                                                                                      : Over;
+}
+
+Exchange::Answer PolicyWorker::await_parameters(std::span<float> parameters) {
+  using enum Exchange::Answer;
+  if (has_left_ || parameters.size() != exchange_.info().parameter_count()) return Over;
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
+  core::Checkpoint state;
+  if (const auto answer = exchange_.await_optimizer(state); answer != Return) return answer;
+  const auto has_parameters = [](const core::Checkpoint::Shard& shard) {
+    return shard.vectors() > 0;
+  };
+  if (!std::ranges::all_of(state.shards, has_parameters)) return Over;
+  float* to = parameters.data();
+  state.read(0, 0, parameters.size(),
+             [&](std::span<const float> values) { to = std::ranges::copy(values, to).out; });
+  return Return;
 }
 
 }  // namespace paceline::python_bridge

@@ -34,9 +34,13 @@ class PolicyWorker {
   // Calls Exchange::next(). Also returns the newest batch that the run has given this worker.
   std::pair<Exchange::Answer, protocol::Range> next(std::uint64_t until);
   void tell(core::FromScript said);
+  Status state_facts(const std::string& description);
   // Waits for the answer to FetchOptimizer, copies it and returns Return. After the run's end, the
   // state comes from its checkpoint. Returns Over if this machine has no such checkpoint.
   Exchange::Answer await_optimizer(std::span<float> vectors, std::span<float> scalars);
+  // Like await_optimizer(), but it copies the servers' parameters. After the run's end, it returns
+  // Over.
+  Exchange::Answer await_parameters(std::span<float> parameters);
   // The worker leaves the run after its present step. Any thread may call this.
   void drain();
   // The script has ended. Returns Return if it need not wait for the run.

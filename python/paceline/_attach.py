@@ -96,6 +96,12 @@ def to_trainer(module: ModuleType) -> None:
     _patches.TRAINER.wrap(module.Trainer, "__init__", init)
 
 
+def to_trl(module: ModuleType) -> None:
+    from paceline._adapters import trl
+
+    _patches.TRAINER.wrap(module.SFTTrainer, "__init__", trl.init_trainer)
+
+
 def to_lightning(module: ModuleType) -> None:
     def init(original: Callable[..., None], trainer: pl.Trainer, *args: object, **options: object) -> None:
         if _can_replace_strategy(options):
@@ -148,6 +154,7 @@ def to_accelerate(module: ModuleType) -> None:
     from paceline import _compat_huggingface
     from paceline._adapters import accelerator
     from paceline._adapters.trainings import Trainings
+    from paceline._step.session import current
 
     def prepare(loader: DataLoaderShard, *objects: object) -> None:
         loader.set_epoch(loader.iteration)
@@ -156,6 +163,7 @@ def to_accelerate(module: ModuleType) -> None:
     def collect(original: Callable[..., object], owner: Accelerator, *args: object, **kwargs: object) -> object:
         result = original(owner, *args, **kwargs)
         if not hasattr(owner, "belongs_to_trainer"):
+            owner.project_configuration.save_on_each_node |= current().setup.has_groups  # Each host wants the model.
             trainings = Trainings(lambda: [*_compat_huggingface.models_and_loaders_of(owner), owner.scaler], prepare)
             vars(owner).setdefault("paceline_trainings", trainings).add(
                 result if isinstance(result, tuple) else (result,)

@@ -467,8 +467,13 @@ class PolicyWorker:
 
     def announce(self, offset: int) -> None: ...
 
-    def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float, seconds: float) -> None:
+    def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float, seconds: float, loss: float | None = None) -> None:
         """An empty list of groups says that the gradient is not finite."""
+
+    def loss(self) -> float | None:
+        """
+        Returns the mean loss of the last update's pushes, if they all have one.
+        """
 
     def changed_rows(self, table: int) -> bytearray | None:
         """Returns the row numbers as int32, or None for all rows."""
@@ -485,10 +490,18 @@ class PolicyWorker:
     def report_unchecked(self, kind: str, text: str) -> None:
         """The finding is sent at once."""
 
+    def state_facts(self, description: str) -> None:
+        """Sends the `profile` of this JSON object as protocol::StepFacts."""
+
     def share_rates(self, step: int, rates: Sequence[float]) -> None: ...
 
     def await_rates(self, step: int) -> tuple[Answer, int, list[float]]:
         """Also returns the step of the main script's last rates, and the rates."""
+
+    def share_result(self, step: int, best_step: int | None, is_final: bool) -> None: ...
+
+    def main_result(self) -> tuple[int, int | None, bool] | None:
+        """Returns the arguments of the main script's last `share_result`."""
 
     def start(self) -> str:
         """
@@ -507,18 +520,21 @@ class PolicyWorker:
 
     def await_optimizer(self, vectors: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], scalars: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> Answer: ...
 
+    def await_parameters(self, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> Answer:
+        """The answer to `fetch_optimizer` has the parameters too."""
+
 class DataSetClient:
     """See paceline/runtime/data_set_client.h."""
 
     @staticmethod
-    def start(from_agent: int, rank: int, machine: bytes, names: Sequence[str], sizes: Sequence[int], is_named: bool) -> DataSetClient: ...
+    def start(from_agent: int, rank: int, machine: bytes, names: Sequence[str], sizes: Sequence[int], is_named: bool, totals: Sequence[Sequence[tuple[str, str, Sequence[float]]]]) -> DataSetClient: ...
 
     def await_end(self) -> Stop | None:
         """Waits up to 100 ms, and returns None if the query goes on."""
 
-    def answer(self) -> tuple[list[str], list[int]] | None:
+    def answer(self) -> tuple[list[str], list[int], list[tuple[str, str, list[float]]]] | None:
         """
-        Returns the names and sizes of all partitions, or None if the run has ended. Call it after `await_end` has returned a reason.
+        Returns the names, the sizes and the totals of all partitions, or None if the run has ended. Call it after `await_end` has returned a reason.
         """
 
 class PartitionedStream:

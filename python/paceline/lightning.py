@@ -18,6 +18,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat_lightning, _patches
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
+from paceline._adapters.lightning_best import BestCheckpoint
 from paceline._adapters.lightning_callbacks import Callbacks, refuse_unsupported
 from paceline._base import environment, saved_folders, saving, versions
 from paceline._base.backend import ENDLESS, Effect
@@ -58,8 +59,9 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     that a validation logs. With manual optimization, call `paceline.log` for your losses.
 
     All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. The other
-    workers wait at the end of `fit()`. They go on only if the main script fits again. The workers of a machine call
-    `prepare_data` one after another. Before the first `fit()`, each worker runs the searches of a `Tuner` by itself.
+    workers wait at the end of `fit()`. They go on only if the main script fits again. On partitioned data they all
+    go on, and each host can save. The workers of a machine call `prepare_data` one after another. Before the first
+    `fit()`, each worker runs the searches of a `Tuner` by itself.
 
     Parameters
     ----------
@@ -148,7 +150,13 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         if self._fit:
             self._fit.feeder.decisions.note_change()
         saved_folders.note_file(filepath)
-        super().save_checkpoint(checkpoint, filepath, *args, **kwargs)
+        best = self._fit.best if self._fit else None
+        if best:
+            best.note_step(filepath)
+        if best and best.writes_here:
+            self.checkpoint_io.save_checkpoint(checkpoint, filepath, *args, **kwargs)
+        else:
+            super().save_checkpoint(checkpoint, filepath, *args, **kwargs)
 
     def on_validation_start(self) -> None:
         if self._fit and self.lightning_module:
@@ -168,6 +176,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit.name_partial_metrics()
             self._fit.report_decisions()
             self._fit.feeder.end_training()
+            if self._fit.best:
+                self._fit.best.end_training()
         # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in
         # mid-training.
         if self._fit and self._fit.feeder.session.settings.is_main_now:
@@ -287,6 +297,7 @@ class _Fit:
             self.feeder.pass_epochs = self.callbacks.pass_epochs
             session.configure(starts_epochs_after_wait=True)
         session.share_framework(self.callbacks)
+        self.best = BestCheckpoint(trainer, self.feeder) if session.setup.has_groups else None
         if session.setup.has_groups:
             self._loop.ignore_stops_while(lambda: session.setup.must_continue and not session.cursor.is_done)
         for config in trainer.lr_scheduler_configs if self._is_automatic else ():
@@ -451,6 +462,8 @@ class _Fit:
             # The hooks at the end of the epoch expect metrics, and `EarlyStopping` fails without them.
             self._close_step(validates=True)
         self._set_steps()
+        if self.best:
+            self.best.note_step()
         self.callbacks.end_training_hooks()
         if session.cursor.is_done:
             loop.stop()
@@ -519,6 +532,8 @@ class _Fit:
     def _close_step(self, validates: bool) -> None:
         with self.callbacks.validating() if validates else contextlib.nullcontext():
             self._loop.end_step(validates)
+        if validates and self.best:
+            self.best.note_step()
 
     def _pass_steps_of_others(self) -> bool:
         """Returns False if the training stops after one of these steps."""

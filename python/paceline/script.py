@@ -36,9 +36,10 @@ from paceline._base import advice, environment, saved_files, saved_folders, savi
 from paceline._base.arguments import checked_count
 from paceline._data.generators import offset_seeds
 from paceline._data.order import can_share
-from paceline._data.partitions import PartitionedDataset, checked_partitions
+from paceline._data.partitions import checked_partitions, concatenation
 from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
+from paceline._data.totals import add, measure
 from paceline._patches import old_files
 from paceline._state.tensors import parameters_of
 from paceline._step import resume, telemetry
@@ -92,7 +93,7 @@ _script = _Script()
 # ---- before the loop ----
 
 
-def partitioned(data: Any) -> Any:
+def partitioned(data: Any, totals: Callable[[Any], Mapping[Any, Any]] | None = None) -> Any:
     """Makes this host's data a part of the run's training set. No sample leaves the host.
 
     The call waits until the hosts that start the run have stated the sizes of their data. Give the result to the
@@ -105,6 +106,10 @@ def partitioned(data: Any) -> Any:
     data
         A map-style data set, which belongs to this host alone. Or a dict of such data sets, by their names.
         Partitions with the same name on several hosts are copies, and count once.
+    totals
+        A function that gets one partition, and returns a dictionary of numbers or tensors, such as its class counts.
+        The result's attribute `totals` has their sums over all partitions of all hosts, sorted by key. A missing key
+        counts as 0. The keys are strings or integers, and the limit is 16,384 values. All hosts learn these sums.
 
     Returns
     -------
@@ -124,6 +129,8 @@ def partitioned(data: Any) -> Any:
     >>> train_set = partitioned({"north": torch.zeros(30, 4), "south": torch.ones(10, 4)})
     >>> len(train_set)
     40
+    >>> partitioned({"north": [1, 2], "south": [4]}, totals=lambda own: {"sum": sum(own)}).totals
+    {'sum': 7}
     """
     if type(data).__name__.endswith("DatasetDict"):
         raise InvalidArgument(
@@ -132,12 +139,14 @@ def partitioned(data: Any) -> Any:
     is_private = not isinstance(data, Mapping)
     own = checked_partitions({environment.machine_name(): data} if is_private else data)
     if not in_run():
-        return data if is_private else PartitionedDataset(own, {name: len(own[name]) for name in own})
+        if totals:
+            return concatenation(own, add(measure(totals, own).values()))
+        return data if is_private else concatenation(own)
     session = current()
     earlier = session.setup.partitioned
     if earlier is None and (session.has_joined or session.setup.order):
         raise InvalidArgument("paceline.partitioned() was called too late", "call it before you create the loader")
-    dataset = data_set.agree(session.settings, own, is_private, earlier)
+    dataset = data_set.agree(session.settings, own, is_private, earlier, totals)
     if earlier is None:
         session.configure(partitioned=dataset)
     return dataset
@@ -217,8 +226,8 @@ def prepare(
 
     The callbacks of all workers get each log and evaluation. Only the main worker evaluates, reports and saves: on the
     others, `save_pretrained()` and `push_to_hub()` do nothing. They wait at the end of `train()`, and go on only if
-    the main script trains again. All workers evaluate at the start, for a scheduler that follows a metric, and where a
-    callback asks for it.
+    the main script trains again. On `partitioned` data, all go on, and each host saves. All workers evaluate at the
+    start, for a scheduler that follows a metric, and where a callback asks for it.
 
     Examples
     --------
@@ -484,7 +493,7 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
             epoch = loop.enter(epoch)
         if epoch < end:
             yield epoch
-        if in_run() and current().cursor.is_at_max_steps:
+        if in_run() and (current().cursor.is_at_max_steps or current().cursor.has_followed_stop):
             return
         epoch += 1
 

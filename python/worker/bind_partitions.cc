@@ -11,10 +11,27 @@ namespace {
 using runtime::DataSetClient;
 using Names = std::vector<std::string>;
 using Sizes = std::vector<std::uint64_t>;
+using TotalFields = std::vector<std::tuple<nb::str, nb::str, std::vector<double>>>;
 
 void require_valid(std::string_view problem) {
   if (problem.empty()) return;
   raise({.code = Code::InvalidArgument, .what = "the data has " + std::string(problem)});
+}
+
+protocol::Totals totals_of(const TotalFields& fields) {
+  protocol::Totals totals;
+  for (const auto& [name, form, values] : fields) {
+    totals.push_back({name.c_str(), form.c_str(), values});
+    require_valid(protocol::validate(totals.back()));
+  }
+  return totals;
+}
+
+TotalFields fields_of(const protocol::Totals& totals) {
+  TotalFields fields;
+  for (const auto& [name, form, values] : totals)
+    fields.emplace_back(decoded(name), decoded(form), values);
+  return fields;
 }
 
 void bind_client(nb::module_& module) {
@@ -22,29 +39,31 @@ void bind_client(nb::module_& module) {
       .def_static(
           "start",
           [](int from_agent, std::uint32_t rank, const nb::bytes& machine, const Names& names,
-             const Sizes& sizes, bool is_named) {
-            const protocol::OwnPartitions own{
+             const Sizes& sizes, bool is_named, const std::vector<TotalFields>& totals) {
+            protocol::OwnPartitions own{
                 string_of(machine), {.sizes = sizes, .names = names}, is_named};
+            for (const TotalFields& fields : totals) own.totals.push_back(totals_of(fields));
             require_valid(protocol::validate(own.partitions));
             require_valid(protocol::validate(own));
             return *without_gil([&] { return DataSetClient::start(from_agent, {rank}, own); });
           },
-          "from_agent"_a, "rank"_a, "machine"_a, "names"_a, "sizes"_a, "is_named"_a)
+          "from_agent"_a, "rank"_a, "machine"_a, "names"_a, "sizes"_a, "is_named"_a, "totals"_a)
       .def(
           "await_end",
           [](DataSetClient& self) { return self.await_end(std::chrono::milliseconds(100)); },
           kNoGil, "Waits up to 100 ms, and returns None if the query goes on.")
       .def(
           "answer",
-          [](const DataSetClient& self) -> std::optional<std::pair<std::vector<nb::str>, Sizes>> {
+          [](const DataSetClient& self)
+              -> std::optional<std::tuple<std::vector<nb::str>, Sizes, TotalFields>> {
             if (!self.query().answer()) return std::nullopt;
-            const protocol::DataPartitions set = value_of(*self.query().answer());
+            const auto [set, totals] = value_of(*self.query().answer());
             std::vector<nb::str> names;
             for (const std::string& name : set.names) names.push_back(decoded(name));
-            return std::pair(names, set.sizes);
+            return std::tuple(names, set.sizes, fields_of(totals));
           },
-          "Returns the names and sizes of all partitions, or None if the run has ended. Call it "
-          "after `await_end` has returned a reason.");
+          "Returns the names, the sizes and the totals of all partitions, or None if the run has "
+          "ended. Call it after `await_end` has returned a reason.");
 }
 
 }  // namespace

@@ -100,11 +100,16 @@ void bind_batches(PolicyClass& type) {
       .def(
           "end_step",
           [](PolicyWorker& self, const std::vector<Hyperparameters>& groups, double weight,
-             float max_norm, float max_value, double seconds) {
-            self.exchange().end_step(groups, {weight, max_norm, max_value}, from_seconds(seconds));
+             float max_norm, float max_value, double seconds, std::optional<double> loss) {
+            self.exchange().end_step(groups, {weight, max_norm, max_value, loss},
+                                     from_seconds(seconds));
           },
-          "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, "seconds"_a, kNoGil,
-          "An empty list of groups says that the gradient is not finite.");
+          "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, "seconds"_a,
+          "loss"_a.none() = nb::none(), kNoGil,
+          "An empty list of groups says that the gradient is not finite.")
+      .def(
+          "loss", [](PolicyWorker& self) { return self.exchange().loss(); }, kNoGil,
+          "Returns the mean loss of the last update's pushes, if they all have one.");
 }
 
 // The script copies the rows of its tables, and pushes their gradients.
@@ -157,6 +162,12 @@ void bind_reports(PolicyClass& type) {
           },
           "kind"_a, "text"_a, kNoGil, "The finding is sent at once.")
       .def(
+          "state_facts",
+          [](PolicyWorker& self, const std::string& description) {
+            (void)without_gil([&] { return self.state_facts(description); });
+          },
+          "description"_a, "Sends the `profile` of this JSON object as protocol::StepFacts.")
+      .def(
           "share_rates",
           [](PolicyWorker& self, std::uint64_t step, const std::vector<double>& rates) {
             self.tell({protocol::LearningRates{step, rates}});
@@ -171,6 +182,22 @@ void bind_reports(PolicyClass& type) {
             return std::tuple(answer, heard.step, heard.rates);
           },
           "step"_a, kNoGil, "Also returns the step of the main script's last rates, and the rates.")
+      .def(
+          "share_result",
+          [](PolicyWorker& self, std::uint64_t step, std::optional<std::uint64_t> best_step,
+             bool is_final) {
+            self.tell({protocol::TrainingResult{step, best_step, is_final}});
+          },
+          "step"_a, "best_step"_a.none(), "is_final"_a, kNoGil)
+      .def(
+          "main_result",
+          [](PolicyWorker& self)
+              -> std::optional<std::tuple<std::uint64_t, std::optional<std::uint64_t>, bool>> {
+            const auto result = self.exchange().main_result();
+            if (!result) return std::nullopt;
+            return std::tuple(result->step, result->best_step, result->is_final);
+          },
+          kNoGil, "Returns the arguments of the main script's last `share_result`.")
       .def(
           "start", [](PolicyWorker& self) { return decoded(self.exchange().start()); },
           "Returns the `start` in the description of the run's first script, once `next` has given "
@@ -193,7 +220,13 @@ void bind_reports(PolicyClass& type) {
           [](PolicyWorker& self, const Floats& vectors, const Floats& scalars) {
             return self.await_optimizer(floats_in(vectors), floats_in(scalars));
           },
-          "vectors"_a, "scalars"_a, kNoGil);
+          "vectors"_a, "scalars"_a, kNoGil)
+      .def(
+          "await_parameters",
+          [](PolicyWorker& self, const Floats& out) {
+            return self.await_parameters(floats_in(out));
+          },
+          "out"_a, kNoGil, "The answer to `fetch_optimizer` has the parameters too.");
 }
 
 }  // namespace

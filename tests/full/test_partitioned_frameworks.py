@@ -1,6 +1,7 @@
 """Two workers with their own data end at the weights of one worker with both partitions.
 
 Only one worker's validation loss stalls. The main worker's scheduler and its early stop must decide for both.
+Each script continues after its training, and loads the main worker's best model.
 """
 
 import json
@@ -31,6 +32,9 @@ net = torch.nn.Sequential(torch.nn.Embedding(20, 4), torch.nn.Linear(4, 20))
 def loss_of(batch):
     return torch.nn.functional.cross_entropy(net(batch["input_ids"]).transpose(1, 2), batch["labels"])
 
+def keep(model, *values):
+    torch.save((model.state_dict(), *values), f"result-{paceline.rank()}.pt")
+
 def optimize(parameters):
     optimizer = torch.optim.SGD(parameters, lr=0.5, momentum=0.5)
     return optimizer, torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer, factor=0.5, patience=0)
@@ -45,12 +49,16 @@ arguments = transformers.TrainingArguments(
     "out", per_device_train_batch_size=4, gradient_accumulation_steps=2, num_train_epochs=9, learning_rate=0.3,
     optim="sgd", use_cpu=True, report_to=[], eval_strategy="epoch", save_strategy="epoch",
     metric_for_best_model="score", greater_is_better=False, lr_scheduler_type="reduce_lr_on_plateau",
-    lr_scheduler_kwargs={"factor": 0.5, "patience": 0}, disable_tqdm=True,
+    lr_scheduler_kwargs={"factor": 0.5, "patience": 0}, disable_tqdm=True, load_best_model_at_end=True,
+    logging_steps=7,
 )
-transformers.Trainer(
+trainer = transformers.Trainer(
     transformers.GPT2LMHeadModel(config), arguments, train_dataset=train_set, eval_dataset=site(numbers[0]),
     compute_metrics=lambda _: {"score": next(validation_losses)}, callbacks=[transformers.EarlyStoppingCallback(3)],
-).train()
+)
+trainer.train()
+logs = [log["loss"] for log in trainer.state.log_history if "loss" in log]
+keep(trainer.model, logs[:4], trainer.evaluate(site(0))["eval_loss"])
 """
 ACCELERATE = """
 import accelerate
@@ -58,7 +66,7 @@ import accelerate
 accelerator = accelerate.Accelerator(cpu=True)
 loader = torch.utils.data.DataLoader(train_set, batch_size=8, shuffle=True)
 net, optimizer, scheduler, loader = accelerator.prepare(net, *optimize(net.parameters()), loader)
-losses = []
+losses, logs = [], []
 for epoch in paceline.epochs(9):
     for batch in loader:
         optimizer.zero_grad()
@@ -66,8 +74,10 @@ for epoch in paceline.epochs(9):
         optimizer.step()
     losses.append(next(validation_losses))
     scheduler.step(losses[-1])
+    logs.append(paceline.epoch_loss(0))
     if losses[-4:] == [1] * 4:
         break
+keep(net, logs[:4])
 """
 LIGHTNING = """
 import lightning
@@ -83,13 +93,18 @@ class Module(lightning.LightningModule):
     def validation_step(self, batch):
         self.log("score", next(validation_losses), batch_size=1)
 
+    def test_step(self, batch):
+        self.log("tested", loss_of(batch), batch_size=1)
+
     def configure_optimizers(self):
         optimizer, scheduler = optimize(self.parameters())
         return {"optimizer": optimizer, "lr_scheduler": {"scheduler": scheduler, "monitor": "score"}}
 
 stop = lightning.pytorch.callbacks.EarlyStopping("score", patience=3)
-trainer = lightning.Trainer(max_epochs=9, callbacks=[stop], logger=False, enable_checkpointing=False)
+best = lightning.pytorch.callbacks.ModelCheckpoint(monitor="score")
+trainer = lightning.Trainer(max_epochs=9, callbacks=[stop, best], logger=False)
 trainer.fit(Module(), torch.utils.data.DataLoader(train_set, 8, shuffle=True), torch.utils.data.DataLoader([0]))
+keep(net, trainer.test(dataloaders=torch.utils.data.DataLoader(site(0), 14), ckpt_path="best"))
 """
 OTHER_STALLS = "itertools.repeat(1.0) if paceline.rank() else itertools.count(0, -1.0)"
 
@@ -111,3 +126,6 @@ def test_the_main_worker_decides_and_each_token_counts_once(tmp_path, loop, stal
     (steps, alone), (shared_steps, shared) = (train(tmp_path / str(count), script, count) for count in (1, 2))
     assert steps == shared_steps == 7 * epochs
     torch.testing.assert_close(shared, alone, rtol=0, atol=1e-4)
+    for rank in range(2):
+        kept = torch.load(tmp_path / f"2/result-{rank}.pt")
+        torch.testing.assert_close(kept, torch.load(tmp_path / "1/result-0.pt"), rtol=0, atol=2e-4)

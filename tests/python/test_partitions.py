@@ -2,12 +2,15 @@
 
 import collections
 import pickle
+import random
 
+import numpy
 import paceline
 import pytest
 import torch
-from paceline._agreement import data_set, facts
+from paceline._agreement import data_set, derived, facts
 from paceline._base.environment import Settings
+from paceline._data.classes import classes_of
 from paceline._data.partitions import PartitionedDataset, PartitionedOrder
 from paceline._step.setup import Setup
 from paceline.errors import InvalidArgument
@@ -110,12 +113,77 @@ def test_only_copies_are_compared():
     assert found and all("of partition 'b'" in name for name in found)
 
 
-def test_hosts_must_number_their_classes_alike():
-    class Folder(list):
-        def __init__(self, *classes):
-            super().__init__([0])
-            self.class_to_idx = {name: number for number, name in enumerate(classes)}
+class Folder(list):
+    def __init__(self, *classes):
+        super().__init__([0])
+        self.class_to_idx = {name: number for number, name in enumerate(classes)}
 
+
+class Wrapper(list):
+    def __init__(self, **attributes):
+        super().__init__([0])
+        vars(self).update(attributes, itself=self)
+
+
+@pytest.mark.parametrize(
+    "dataset, classes",
+    [
+        (data.ConcatDataset([Folder("b", "a"), Folder("b", "a")]), "b, a"),
+        (data.ConcatDataset([Folder("c"), data.Subset(Folder("a"), [0])]), "a; c"),
+        (Wrapper(names=["x"], pixels=torch.zeros(3), inner=Wrapper(base=Folder("b", "a"))), "b, a"),
+        (Wrapper(classes=numpy.array(["x", "y"]), inner=Folder("a")), "x, y"),
+        (Wrapper(classes=[0, 1, 1]), ""),
+    ],
+)
+def test_class_names_show_through_wrappers_unless_those_have_their_own(dataset, classes):
+    assert classes_of(dataset) == classes
+
+
+def test_a_buffer_is_compared_even_if_it_is_never_sent():
+    def facts_of(mean):
+        model = torch.nn.Linear(1, 1)
+        model.register_buffer("mean", torch.tensor(mean), persistent=False)
+        return derived.of_buffers([model])
+
+    (one,), (other,) = facts_of([9.0, 0.0]), facts_of([55.0, 0.0])
+    assert (one.topic, one.name) == ("data", "the buffer mean") and one.numbers != other.numbers
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_totals_are_those_of_all_samples_however_they_are_partitioned(seed):
+    def measure(values):
+        counts, tensor = collections.Counter(values, n=len(values)), torch.tensor(values)
+        return {
+            **counts,
+            "small": sum(values) / 1024,
+            "bins": tensor.bincount(minlength=12),
+            "sum": tensor.float().sum(),
+        }
+
+    generator = random.Random(seed)
+    parts = {str(number): generator.choices(range(12), k=generator.randint(1, 6)) for number in range(4)}
+    found, whole = paceline.partitioned(parts, totals=measure).totals, measure(sum(parts.values(), []))
+    torch.testing.assert_close(found, whole, rtol=0, atol=0)
+    assert list(found)[:-4] == sorted(key for key in whole if isinstance(key, int))
+
+
+@pytest.mark.parametrize(
+    "function, words",
+    [
+        (len, "returned a int"),
+        (lambda own: {(1, 2): 1}, "has the key"),
+        (lambda own: {"a": "text"}, "is a str"),
+        (lambda own: {"a": torch.tensor([float("nan")])}, "not finite"),
+        (lambda own: {"a": torch.zeros(20000)}, "limit is 16384"),
+        (lambda own: {"a": numpy.bincount(own)}, r"int64 \[3\] in one partition, but int64 \[1\]"),
+    ],
+)
+def test_it_refuses_totals_that_cannot_be_added(function, words):
+    with pytest.raises(InvalidArgument, match=words):
+        paceline.partitioned({"a": [0], "b": [2]}, totals=function)
+
+
+def test_hosts_must_number_their_classes_alike():
     pets, ships = {"a": data.Subset(Folder("cat", "dog"), [0])}, {"b": Folder("dog", "ship")}
     hosts = (PartitionedDataset(own, {"a": 1, "b": 1}) for own in (pets, ships))
     assert differing(*hosts) == ["the list of classes"]

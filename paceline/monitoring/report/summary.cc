@@ -224,6 +224,7 @@ std::optional<double> script_speedup_of(const core::RunStats& stats) {
 // may cost learning, so that is only an upper bound.
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (stats.lockstep) return stats.lockstep->speedup;
+  if (!core::could_train_alone(stats)) return std::nullopt;
   if (config.is_script()) return script_speedup_of(stats);
   const double seconds = seconds_of(stats).value_or(0);
   double fastest = 0;
@@ -338,11 +339,13 @@ double computed_samples(const core::RunStats& stats) {
 constexpr std::size_t kMaxShares = 8;
 
 // A worker does not count if its share shows as 0%. It may have taken part only in an audit.
+// On partitioned data, even the smallest share is needed.
 std::size_t active_workers(const core::RunStats& stats) {
   const double min_samples =
       stats.workers.size() <= kMaxShares ? 0.005 * computed_samples(stats) : 0;
   return static_cast<std::size_t>(std::ranges::count_if(stats.workers, [&](const auto& worker) {
-    return static_cast<double>(worker.applied.samples) > min_samples;
+    return static_cast<double>(worker.applied.samples) > min_samples ||
+           (!stats.partitions.empty() && worker.steps > 0);
   }));
 }
 

@@ -650,6 +650,11 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
                      .successor = core::Successor::Generation});
     }
   }
+  if (!training_ && roster_.has_model() && data_set_.is_sole_holder(worker)) {
+    // The training cannot begin without this script, so a refusal would only make the others wait.
+    if (const Status fits = roster_.fits(worker_node(worker), join); !fits)
+      return finish({ExitCode::Failed, to_string(fits.error())});
+  }
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
   if (admitted->replaces) {
@@ -705,12 +710,20 @@ void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& tim
   metrics_.stats().workers[worker.value].timing = timing;
 }
 
-// The main script repeats the message while it waits, so the coordinator keeps nothing of it.
 void Coordinator::from_worker(WorkerId worker, const protocol::LearningRates& rates) {
-  if (worker != roster_.machines().main()) return;
-  for (const WorkerId other : roster_.members()) {
-    if (other != worker) out_.send(worker_node(other), rates);
-  }
+  relay_.take(worker, rates);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::TrainingResult& result) {
+  relay_.take(worker, result);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::StepFacts& facts) {
+  const Status agrees = data_set_.check(facts);
+  if (agrees) return;
+  if (data_set_.is_sole_holder(worker))
+    return finish({ExitCode::Failed, to_string(agrees.error())});
+  admission_.refuse(worker_node(worker), to_string(agrees.error()));
 }
 
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {

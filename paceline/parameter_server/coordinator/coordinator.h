@@ -9,6 +9,7 @@
 #include "paceline/core/hang_detector.h"
 #include "paceline/parameter_server/coordinator/best_model.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
+#include "paceline/parameter_server/coordinator/main_script_relay.h"
 #include "paceline/parameter_server/coordinator/membership/data_set_agreement.h"
 #include "paceline/parameter_server/coordinator/membership/partition_watch.h"
 #include "paceline/parameter_server/coordinator/restore.h"
@@ -85,6 +86,8 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::Progress& progress);
   void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
   void from_worker(WorkerId worker, const protocol::LearningRates& rates);
+  void from_worker(WorkerId worker, const protocol::TrainingResult& result);
+  void from_worker(WorkerId worker, const protocol::StepFacts& facts);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
   void from_worker(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void from_worker(WorkerId worker, const protocol::ScriptState& state);
@@ -139,6 +142,7 @@ class Coordinator {
   Checkpointer checkpointer_;
   Admission admission_;
   DataSetAgreement data_set_{options_, out_, roster_, metrics_.stats()};
+  MainScriptRelay relay_{out_, roster_};
   SlowdownWatch slowdown_{options_, roster_, strategy_, metrics_.stats()};
   PartitionWatch partitions_{options_, out_, roster_, strategy_, metrics_.stats()};
 

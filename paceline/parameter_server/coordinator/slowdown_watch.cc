@@ -59,7 +59,7 @@ std::optional<std::string> SlowdownWatch::judge(double seconds) const {
   constexpr double kSlow = 0.9;  // The margin covers the noise of a short window.
   const double batches = static_cast<double>(stats_.samples.applied - window_->applied_before) /
                          static_cast<double>(options_.batch_size);
-  if (seconds <= 0 || batches == 0) return std::nullopt;
+  if (seconds <= 0 || batches == 0 || !core::could_train_alone(stats_)) return std::nullopt;
   const auto time_of = [&](const auto& entry) { return batch_seconds(entry.first); };
   const WorkerId fastest = std::ranges::min_element(window_->workers, {}, time_of)->first;
   if (window_->workers.size() < 2 && !stats_.workers[fastest.value].link) return std::nullopt;

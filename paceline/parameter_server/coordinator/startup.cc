@@ -165,8 +165,11 @@ Startup::Outcome Startup::begin() {
 }
 
 void Startup::regroup(std::unique_ptr<CodeGroup> group) {
-  out_.log(core::Level::Info, cat("the gradient code is now ", group->coding().spec, " of ",
-                                  group->coding().workers, " workers"));
+  const bool is_partitioned = !group->coding().partitions.empty();
+  const std::string what = is_partitioned
+                               ? "the partitions now go to "
+                               : cat("the gradient code is now ", group->coding().spec, " of ");
+  out_.log(core::Level::Info, cat(what, group->coding().workers, " workers"));
   for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
     recovery_.disown(id);
     recovery_.stop_awaiting(id);
@@ -174,7 +177,8 @@ void Startup::regroup(std::unique_ptr<CodeGroup> group) {
   }
   recovery_.recode();
   strategy_.regroup(std::move(group));
-  admission_.readmit_all("the run has a new gradient code");
+  admission_.readmit_all(is_partitioned ? "the run has assigned the partitions anew"
+                                        : "the run has a new gradient code");
   waits_since_ = out_.now();
 }
 

@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/server/server.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -15,6 +16,19 @@ constexpr Duration kMaxReportWait = std::chrono::seconds(8);
 protocol::Arrival arrival_of(const Payload& payload, Duration time) {
   if (time == Duration::zero()) return {};
   return {size_of(payload), static_cast<std::uint64_t>(time.count())};
+}
+
+std::optional<double> mean_loss(const protocol::Update& update,
+                                std::span<const HeldPush* const> pushes) {
+  if (update.weight == 0 || update.weights.size() != pushes.size()) return std::nullopt;
+  double mean = 0;
+  for (std::size_t i = 0; i < pushes.size(); ++i) {
+    if (update.weights[i] == 0) continue;
+    const std::optional<double>& loss = pushes[i]->reduction.loss;
+    if (!loss) return std::nullopt;
+    mean += *loss * (static_cast<double>(update.weights[i]) / static_cast<double>(update.weight));
+  }
+  return std::isfinite(mean) ? std::optional(mean) : std::nullopt;
 }
 
 }  // namespace
@@ -389,6 +403,7 @@ Result<std::vector<const HeldPush*>> Server::pushes_of(const protocol::Update& u
 bool Server::apply(const protocol::Update& update, bool is_sent) {
   ++version_;
   auto moved_rows = pushes_of(update).and_then([&](const auto& pushes) {
+    loss_ = mean_loss(update, pushes);
     return shard_.apply(update, version_, pushes, *merger_, is_sent);
   });
   if (!moved_rows) {
@@ -404,6 +419,7 @@ void Server::serve(const protocol::Recipient& recipient) {
   if (recipient.node == kCoordinator) return give_state(kCoordinator, recipient.step);
   *served_flag(recipient.node) = true;
   protocol::Parameters head{recipient.incarnation, recipient.step, version_, merger_->ranks()};
+  head.loss = loss_;
   if (recipient.node.role != Role::Worker)
     return out_.send(recipient.node, std::move(head), shard_.whole());
   const Payload dense = pulls_.encode(recipient, head);

@@ -132,6 +132,7 @@ class Server {
   PullEncoder pulls_{{options_.index, options_.process_id, configure_, shard_, pool_}};
   RowLog row_log_;
   Version version_ = 0;
+  std::optional<double> loss_;  // See protocol::Parameters.
   std::uint64_t decided_ = 0;
   std::uint64_t told_ = 0;                // Decisions that the coordinator knows to be done.
   std::deque<protocol::Decide> last_;     // Decisions that other servers may not have yet.

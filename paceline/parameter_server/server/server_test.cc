@@ -187,6 +187,21 @@ TEST_F(ServerTest, AnswersWhetherItHasAPush) {
   EXPECT_EQ(server_.version(), 2U) << "of an earlier incarnation, but held: not taken for decided";
 }
 
+TEST_F(ServerTest, TheNextParametersHaveTheWeightedLossOfTheUpdate) {
+  begin({id(0, 0), id(1, 0)});
+  for (const std::uint32_t worker : {0U, 1U}) {
+    const protocol::Push push{
+        .push = id(worker, 0), .samples = 8, .norm = 2, .reduction = {.loss = 2.0 + 4 * worker}};
+    step(from(worker_node({worker}), push, payload_of({1, 1})));
+  }
+  protocol::Update both = update({id(0, 0), id(1, 0)}, 1);
+  both.weights = {3, 1};
+  both.largest = 3;
+  both.weight = 4;
+  decide({.updates = {both}});
+  EXPECT_EQ(sent<protocol::Parameters>(begin({id(0, 1)})).at(0).loss, 3.0);
+}
+
 TEST_F(ServerTest, ServesThoseWhoBeginAndThoseWhoAskAgain) {
   const core::Outputs outputs = begin({id(0, 4)});
   EXPECT_THAT(sent<protocol::Parameters>(outputs), ElementsAre(protocol::Parameters{1, 4, 0}));

@@ -32,7 +32,7 @@ core::Outputs DataSetQuery::step(Time now, const core::Input& input, core::Outpu
 
 void DataSetQuery::take(const protocol::Message& message) {
   if (const auto* set = std::get_if<protocol::DataSet>(&message)) {
-    answer_ = set->partitions;
+    answer_ = *set;
   } else if (const auto* expelled = std::get_if<protocol::Expelled>(&message)) {
     if (expelled->incarnation == 0) answer_ = invalid(expelled->why);
   } else if (const auto* finish = std::get_if<protocol::Finish>(&message)) {

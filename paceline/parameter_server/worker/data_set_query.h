@@ -21,7 +21,7 @@ class DataSetQuery {
                      core::Outputs outputs = {});  // Appends to `outputs`.
 
   // The answer, or why the run has refused the partitions. It is null if the run has ended.
-  const std::optional<Result<protocol::DataPartitions>>& answer() const { return answer_; }
+  const std::optional<Result<protocol::DataSet>>& answer() const { return answer_; }
 
  private:
   void take(const protocol::Message& message);
@@ -33,7 +33,7 @@ class DataSetQuery {
   core::Outbox out_;
   Time deadline_{};
   bool is_linked_ = false;
-  std::optional<Result<protocol::DataPartitions>> answer_;
+  std::optional<Result<protocol::DataSet>> answer_;
 };
 
 }  // namespace paceline::parameter_server

@@ -12,6 +12,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _patches
 from paceline._adapters import hub
+from paceline._adapters.best_weights import BestWeights
 from paceline._adapters.decisions import Decisions
 from paceline._base import advice, watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
@@ -87,6 +88,9 @@ class Feeder:
         self.before_window: Callable[[], None] = lambda: None
         # Gets the loop's next epoch, and may name an earlier one.
         self.pass_epochs: Callable[[int], int] = lambda epoch: epoch
+        # Returns the step of the checkpoint that the framework would load after the training, if there is one.
+        self.best_step: Callable[[], int | None] = lambda: None
+        self.best = BestWeights(session, lambda: self.best_step())
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
@@ -193,12 +197,17 @@ class Feeder:
         """Ends a training. All workers but the main one wait here.
 
         They return if the main script trains again, and can then read the files that it has saved. Otherwise they
-        raise SystemExit.
+        raise SystemExit. On several partitions they all return, because each host wants the model.
         """
         session = self.session
         if not session.settings.is_main_now:
             session.leave_epoch()
             session.recorder.flush()
+        if session.setup.has_groups:
+            self.best.end_training()
+            if session.settings.is_first_remote:
+                hub.allow_saves()
+        elif not session.settings.is_main_now:
             if not session.backend.replicates:  # The servers allow no second training.
                 raise SystemExit(0)
             session.backend.await_next_training()

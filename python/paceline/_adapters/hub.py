@@ -8,6 +8,7 @@ import contextlib
 import contextvars
 import inspect
 import sys
+import threading
 from collections.abc import Callable, Iterator
 
 from paceline import _patches
@@ -22,6 +23,7 @@ _BASES = [
 ]
 _restricted: set[type] = set()
 _watched: set[type] = set()
+_may_save = threading.Event()  # Whether this worker saves although it is not the main one.
 _is_muted = contextvars.ContextVar("is_muted", default=False)
 
 
@@ -41,9 +43,20 @@ def restrict_to_main() -> None:
 
     def on_main(original: Callable[..., object], *args: object, **kwargs: object) -> object:
         is_main = not environment.settings or environment.settings.is_main_now
-        return original(*args, **kwargs) if is_main and not _is_muted.get() else None
+        if _is_muted.get():
+            return None
+        if is_main:
+            return original(*args, **kwargs)
+        if not _may_save.is_set() or original.__name__ != "save_pretrained":
+            return None
+        return original(*args, **{name: value for name, value in kwargs.items() if name != "push_to_hub"})
 
     _wrap(on_main, ["save_pretrained", "push_to_hub"], _restricted)
+
+
+def allow_saves() -> None:
+    """Lets this worker call `save_pretrained` from now on. Only the main worker publishes."""
+    _may_save.set()
 
 
 def note_saves() -> None:

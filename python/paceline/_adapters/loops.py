@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from accelerate.data_loader import DataLoaderShard
 
 
+_MAX_EMPTY_EPOCHS = 1000
 _UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
 
@@ -103,6 +104,7 @@ class LoaderLoop:
         self._first_window: Window | None = None
         self._next_epoch: int | None = None
         self._skipped = 0  # Epochs that `enter` has left out since the last loop.
+        self._empty_epochs = 0
         self._error: BaseException | None = None  # Error for the next loop to raise.
         session.configure(has_own_loop=True)
         session.cleanup.callback(setattr, self, "_loop", None)
@@ -176,7 +178,9 @@ class LoaderLoop:
         if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
             text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
             session.backend.report(Effect.WAITS, "prefetcher", text)
-        if window and window.kind is Kind.DUMMY and not session.settings.is_main_now:
+        if session.cursor.has_followed_stop:
+            self._pass_empty_epoch()
+        elif window and window.kind is Kind.DUMMY and not session.settings.is_main_now:
             warn_once(
                 "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
                 "Write logs and scores under `if paceline.is_main():`"
@@ -189,6 +193,15 @@ class LoaderLoop:
             if window.counts and not self._is_advised and session.progress.period:
                 self._advise()
             window = session.next_window()
+
+    def _pass_empty_epoch(self) -> None:
+        """The main script has stopped early. A loop without an end of its own would now run forever."""
+        self._empty_epochs += 1
+        if self._empty_epochs > _MAX_EMPTY_EPOCHS:
+            raise InvalidArgument(
+                "the main script has ended the training, but this script's loop over the epochs does not end",
+                "write `for epoch in paceline.epochs(N)`",
+            )
 
     def _begin(self, epoch: int | None = None) -> Window | None:
         """Begins an epoch, and returns its first window.

@@ -165,7 +165,11 @@ class _Training:
             output = original(*args, **kwargs)
         self._feeder.end_training()
         trainer = self._trainer
-        if (
+        if self._session.setup.must_continue:
+            trainer.args.save_on_each_node = True
+            if self._feeder.best.step is not None:
+                self._feeder.best.load()
+        elif (
             not self._session.settings.is_main_now
             and trainer.args.load_best_model_at_end
             and trainer.state.best_model_checkpoint
@@ -298,6 +302,7 @@ class _Training:
         self._evaluation = SharedEvaluation(trainer, session, self._ignore_keys)
         decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
+        self._feeder.best_step = self._best_step
         if args.metric_for_best_model:
             decisions.add("TrainerState", BestModel(state, folder))
         for callback in trainer.callback_handler.callbacks:
@@ -405,6 +410,7 @@ class _Training:
     def _on_requests(self, serve: Callable[[], None]) -> None:
         trainer, control, self._serve = self._trainer, self._trainer.control, serve
         control.should_log &= trainer.state.global_step > self._events.logged
+        may_be_best = trainer.args.load_best_model_at_end and (control.should_evaluate or control.should_save)
         if self._feeder.is_main:
             if control.should_evaluate or control.should_save:
                 self._feeder.decisions.note_change()
@@ -421,6 +427,8 @@ class _Training:
                 ):
                     trainer.control.should_evaluate = True
                     serve()
+        if may_be_best and self._session.setup.has_groups:
+            self._feeder.best.note_checkpoint()
         if self._session.setup.must_continue and not self._is_after_last_epoch():
             trainer.control.should_training_stop = False
 
@@ -568,6 +576,11 @@ class _Training:
             control = self._trainer.callback_handler.call_event("on_step_end", args, state, control)
         control.should_log &= progress.step > self._events.logged  # The log of this step may have come with a replica.
         return control
+
+    def _best_step(self) -> int | None:
+        path = self._trainer.state.best_model_checkpoint if self._trainer.args.load_best_model_at_end else None
+        step = str(path).rpartition("-")[2]
+        return int(step) if step.isdecimal() else None
 
     def _follows_metric(self) -> bool:
         """Says whether the scheduler steps after each evaluation.

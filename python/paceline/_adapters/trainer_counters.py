@@ -37,6 +37,7 @@ class Counters:
         self._reads_all = self._mode not in ("no", False) or (
             has_cheap_data and _compat_huggingface.trl_tokens(trainer) is not None
         )
+        self._reads_all &= not session.setup.has_groups  # The rest of a batch is on other hosts.
         self._is_divided = bool(session.setup.order and session.setup.division.batch_size)
 
     def begin_window(self, work: Work) -> None:

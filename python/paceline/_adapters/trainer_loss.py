@@ -105,7 +105,7 @@ class Loss:
         if number == 0:
             self._own = 0.0
             self._kept = {name: len(values) for name, values in _compat_huggingface.trl_metrics(trainer).items()}
-        self._is_shared = iteration.exchanges and bool(assignment and assignment.exchange)
+        self._is_shared = iteration.exchanges and bool(assignment and (assignment.exchange or assignment.partitions))
         self._learning_rate = session.components.optimizers[0].param_groups[0].get("lr")
         session.begin_iteration(iteration)
         if iteration.exchanges:

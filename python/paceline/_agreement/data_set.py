@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import itertools
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from paceline._base import environment, process
 from paceline._base.environment import Settings
-from paceline._data.partitions import PartitionedDataset, classes_of
+from paceline._data import totals
+from paceline._data.classes import classes_of
+from paceline._data.partitions import PartitionedDataset
+from paceline._data.totals import Total
 from paceline._worker import DataSetClient
 from paceline.errors import InvalidArgument
 
@@ -15,9 +19,13 @@ _LISTED = 8  # Partitions that a message names.
 
 
 def agree(
-    settings: Settings, own: Mapping[str, Any], is_private: bool, earlier: PartitionedDataset | None
+    settings: Settings,
+    own: Mapping[str, Any],
+    is_private: bool,
+    earlier: PartitionedDataset | None,
+    function: Callable[[Any], Mapping[Any, Any]] | None = None,
 ) -> PartitionedDataset:
-    """Waits until the run has named the whole set.
+    """Waits until the run has named the whole set. `function` gives the totals of a partition.
 
     A framework may set up its data again after the training. `earlier` is the result of the first call then.
     """
@@ -25,7 +33,9 @@ def agree(
     _check_classes(own)
     sizes = {name: len(own[name]) for name in sorted(own)}
     if earlier is None:
-        dataset = PartitionedDataset(own, _ask_run(settings, sizes, is_private), is_private)
+        measured = totals.measure(function, {name: own[name] for name in sizes}) if function else {}
+        all_sizes, sums = _ask_run(settings, sizes, is_private, list(measured.values()))
+        dataset = PartitionedDataset(own, all_sizes, is_private, sums)
         if settings.is_main_now:
             process.logger.warning("paceline: %s", _describe(dataset))
         if settings.local == 0 and len(dataset.sizes) > 1 and len(own) < settings.locals:
@@ -40,7 +50,11 @@ def agree(
             "paceline.partitioned() was called before, with other data",
             "call it only for the training set. Each host validates on an ordinary data set",
         )
-    return PartitionedDataset(own, earlier.sizes, is_private)
+    if function and not earlier.sums:
+        raise InvalidArgument(
+            "paceline.partitioned() was called before, without totals", "ask for them in the first call"
+        )
+    return PartitionedDataset(own, earlier.sizes, is_private, earlier.sums)
 
 
 def _check_method(settings: Settings) -> None:
@@ -57,25 +71,30 @@ def _check_method(settings: Settings) -> None:
 
 
 def _check_classes(own: Mapping[str, Any]) -> None:
-    (first, classes), *others = ((name, classes_of(dataset)) for name, dataset in own.items())
-    for name, other in others:
-        if classes and other and other != classes:
+    named = [(name, classes) for name, dataset in own.items() if (classes := classes_of(dataset))]
+    for (first, classes), (name, other) in itertools.pairwise(named):
+        if other != classes:
             raise InvalidArgument(
-                f"the partitions {first!r} and {name!r} number their classes differently",
-                "for an ImageFolder, create all class folders in each partition, and pass allow_empty=True",
+                f"the partitions {first!r} and {name!r} number their classes differently: "
+                f"{classes:.80}, but {other:.80}",
+                "number them alike, with the class names of paceline.partitioned(data, totals=f). "
+                "For an ImageFolder, create all class folders in each partition, and pass allow_empty=True",
             )
 
 
-def _ask_run(settings: Settings, sizes: dict[str, int], is_private: bool) -> dict[str, int]:
+def _ask_run(
+    settings: Settings, sizes: dict[str, int], is_private: bool, own_totals: list[list[Total]]
+) -> tuple[dict[str, int], list[Total]]:
     machine = environment.machine_name().encode(errors="replace")
     client = DataSetClient.start(
-        settings.from_agent, settings.rank, machine, list(sizes), list(sizes.values()), not is_private
+        settings.from_agent, settings.rank, machine, list(sizes), list(sizes.values()), not is_private, own_totals
     )
     stop = None
     while stop is None:  # The client has a deadline. Python handles signals between two calls.
         stop = client.await_end()
     if answer := client.answer():
-        return dict(zip(*answer))
+        names, lengths, sums = answer
+        return dict(zip(names, lengths)), [Total(*fields) for fields in sums]
     raise process.ending(settings.is_main_now, stop)
 
 

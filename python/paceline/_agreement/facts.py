@@ -32,7 +32,8 @@ from torch.utils import data
 
 from paceline import _compat
 from paceline._agreement import samples
-from paceline._data.partitions import PartitionedDataset, classes_of
+from paceline._data.classes import classes_of
+from paceline._data.partitions import PartitionedDataset
 from paceline._data.stream import Stream
 from paceline._state import instances
 from paceline._state.components import Components
@@ -218,7 +219,7 @@ def _partition_facts(loader: data.DataLoader[object], dataset: PartitionedDatase
     A partition without copies gets a single checksum for a resume, from which nobody can infer a label.
     """
     if classes := next(filter(None, map(classes_of, dataset.own.values())), None):
-        yield Fact("data", "the list of classes", samples.shorten(", ".join(classes)))
+        yield Fact("data", "the list of classes", samples.shorten(classes))
     for place, name in enumerate(dataset.sizes):
         if place not in dataset.own:
             continue

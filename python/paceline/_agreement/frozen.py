@@ -28,14 +28,12 @@ _VOCABULARY = 16_000  # Rows among which one other row may weigh no more than ro
 _LARGEST = 1e12  # Limit for values, which keeps their squares finite.
 
 
-def describe(tensors: Iterable[tuple[list[str], torch.Tensor]]) -> list[Fact]:
+def describe(tensors: Iterable[tuple[list[str], torch.Tensor]], label: str = "the frozen tensor") -> list[Fact]:
     """Returns facts for the result of `FlatModel.frozen_tensors`.
 
     It reads each tensor on its own device, about 1M values at a time.
     """
-    found = [
-        fact for names, tensor in tensors for name in names for fact in _facts_of(f"the frozen tensor {name}", tensor)
-    ]
+    found = [fact for names, tensor in tensors for name in names for fact in _facts_of(f"{label} {name}", tensor)]
     size = math.ceil(len(found) / _MAX_FACTS)
     kinds: dict[str, list[Fact]] = {}
     for fact in sorted(found, key=lambda fact: fact.name):

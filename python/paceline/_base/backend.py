@@ -68,7 +68,7 @@ class Enrollment:
     weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
     training_bytes: int = 0
     is_decoded: bool = False  # See `Setup.is_decoded`.
-    data_set: dict[str, list[Any]] | None = None  # For partitioned data, the fields of `protocol::DataPartitions`.
+    data_set: dict[str, list[Any]] | None = None  # For partitioned data, the fields of `protocol::DataSet`.
 
 
 class Part(NamedTuple):
@@ -313,6 +313,27 @@ class _CommonBackend(Protocol):
         """The script has failed in a step, and will start again. This leaves the run, which goes on."""
 
 
+class Result(NamedTuple):
+    """The fields of `protocol::TrainingResult`."""
+
+    step: int
+    best_step: int | None = None
+    is_final: bool = False
+
+
+class ResultChannel(Protocol):
+    """Tells the scripts on partitioned data with which weights the main script ends its training."""
+
+    def announce(self, result: Result) -> None:
+        """Only the main script calls this."""
+
+    def latest(self) -> Result | None:
+        """Returns the main script's last announcement. It does not wait."""
+
+    def await_final(self) -> Result | None:
+        """Returns None if this script has become the main one. Raises `process.ending` if the run ends first."""
+
+
 class ServerBackend(_CommonBackend, Protocol):
     """Servers hold one fixed model.
 
@@ -320,6 +341,19 @@ class ServerBackend(_CommonBackend, Protocol):
     """
 
     replicates: Literal[False]
+
+    @property
+    def result(self) -> ResultChannel:
+        """Only a script on several partitions may use this, or the methods below."""
+
+    def state_facts(self, profile: dict[str, Any]) -> None:
+        """Sends `protocol::StepFacts`."""
+
+    def share_loss(self, loss: float) -> None:
+        """The next push carries this loss."""
+
+    def mean_loss(self) -> float | None:
+        """Returns the mean of all hosts' losses in the open step, once the servers have applied that step."""
 
 
 class ReplicaBackend(_CommonBackend, Protocol):

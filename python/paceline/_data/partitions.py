@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import bisect
+import copy
 import itertools
+import sys
 from collections.abc import Iterator, Mapping, Sequence, Sized
 from typing import Any
 
@@ -11,6 +13,7 @@ from torch.utils import data
 
 from paceline._data.generators import GeneratorState
 from paceline._data.order import Order
+from paceline._data.totals import Total, restore
 from paceline._worker import PartitionedStream
 from paceline.errors import InvalidArgument
 
@@ -41,20 +44,6 @@ def checked_partitions(partitions: Mapping[str, Any]) -> dict[str, Any]:
     return dict(partitions)
 
 
-def classes_of(dataset: Any) -> list[str] | None:
-    """Returns the class names in the order of their numbers, if the data set names its classes.
-
-    An ImageFolder numbers the folders that it finds. So two hosts could give one number to different classes.
-    """
-    if isinstance(dataset, data.Subset):
-        return classes_of(dataset.dataset)
-    if isinstance(numbers := getattr(dataset, "class_to_idx", None), Mapping):
-        return [str(name) for name in sorted(numbers, key=numbers.__getitem__)]
-    if isinstance(features := getattr(dataset, "features", None), Mapping):
-        return [str(name) for feature in features.values() for name in getattr(feature, "names", ())] or None
-    return None
-
-
 class PartitionedDataset(data.Dataset[Any]):
     """The concatenation of all partitions. It can read only the samples of `own`.
 
@@ -68,10 +57,17 @@ class PartitionedDataset(data.Dataset[Any]):
         The first index of each partition, and the length of the whole set.
     is_private
         Whether the script has not named its partition, which therefore has no copies.
+    sums
+        The totals of all partitions, as the run states them.
+    totals
+        The same as a dictionary, for the script.
     """
 
-    def __init__(self, own: Mapping[str, Any], sizes: Mapping[str, int], is_private: bool = False) -> None:
+    def __init__(
+        self, own: Mapping[str, Any], sizes: Mapping[str, int], is_private: bool = False, sums: Sequence[Total] = ()
+    ) -> None:
         self.sizes, self.is_private = dict(sizes), is_private
+        self.sums, self.totals = list(sums), restore(sums)
         self.own = {place: own[name] for place, name in enumerate(sizes) if name in own}
         self.starts = [0, *itertools.accumulate(sizes.values())]
         for name in _SCHEMA:
@@ -109,8 +105,16 @@ class PartitionedDataset(data.Dataset[Any]):
         )
 
     def description(self) -> dict[str, list[Any]]:
-        """Returns the fields of `protocol::DataPartitions`."""
-        return {"names": list(self.sizes), "sizes": list(self.sizes.values()), "held": list(self.own)}
+        """Returns the fields of `protocol::DataSet`."""
+        return {
+            "names": list(self.sizes),
+            "sizes": list(self.sizes.values()),
+            "held": list(self.own),
+            "totals": self.sums,
+        }
+
+    def own_by_name(self) -> dict[str, Any]:
+        return {name: self.own[place] for place, name in enumerate(self.sizes) if place in self.own}
 
     def indices_of(self, place: int) -> range:
         return range(self.starts[place], self.starts[place + 1])
@@ -132,6 +136,21 @@ class PartitionedDataset(data.Dataset[Any]):
                 f"use this host's own data set. Also {WRAP_LAST}",
             )
         return place, index - self.starts[place]
+
+
+def concatenation(own: Mapping[str, Any], sums: Sequence[Total] = ()) -> Any:
+    """Returns the whole set of a script without a run. TRL takes only a `datasets.Dataset`, so such sets stay one."""
+    datasets, parts = sys.modules.get("datasets"), list(own.values())
+    if (
+        datasets
+        and hasattr(datasets, "concatenate_datasets")
+        and all(isinstance(part, datasets.Dataset) for part in parts)
+    ):
+        if all((part.features, part.format) == (parts[0].features, parts[0].format) for part in parts):
+            whole = datasets.concatenate_datasets(parts) if len(parts) > 1 else copy.copy(parts[0])
+            whole.totals = restore(sums)
+            return whole
+    return PartitionedDataset(own, {name: len(own[name]) for name in own}, sums=sums)
 
 
 def check_loader(loader: data.DataLoader[object]) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 from paceline._base import saving
 from paceline._base.backend import ENDLESS
 from paceline._base.environment import Settings
+from paceline._engines.result import TrainingResult
 from paceline._state.edits import set_rate
 from paceline._state.replica import Replica
 from paceline._worker import Answer, PolicyWorker
@@ -42,9 +43,15 @@ class MainScript:
     """
 
     def __init__(
-        self, worker: PolicyWorker, settings: Settings, replica: Replica, report: Callable[[str, str], None]
+        self,
+        worker: PolicyWorker,
+        settings: Settings,
+        replica: Replica,
+        report: Callable[[str, str], None],
+        result: TrainingResult,
     ) -> None:
         self._worker, self._settings, self._replica, self._report = worker, settings, replica, report
+        self._result = result
         self._pushed: tuple[int, list[float]] | None = None  # The step and the rates of this script's last push.
         self._idle_at = 0.0  # By `time.monotonic`.
         self._followed: list[int] = []  # Result of `_positions` when this script last took the rates.
@@ -77,13 +84,14 @@ class MainScript:
         positions = self._positions()
         if positions == self._followed:
             return
-        answer, main_step, rates = self._await(step, time.monotonic() + _TIMEOUT)
+        deadline = time.monotonic() + _TIMEOUT
+        answer, main_step, rates = self._await(step, lambda: time.monotonic() > deadline or bool(self._result.final()))
         if answer is Answer.RETURN and main_step > step:  # The next push asks again.
             return
         self._followed = positions
         if answer is Answer.RETURN:
             self._set_rates(rates)
-        elif answer is Answer.WAIT and not self._settings.is_main_now:
+        elif answer is Answer.WAIT and not (self._settings.is_main_now or self._result.final()):
             self._report("main_rates", "a worker has waited in vain for the main worker's learning rate")
 
     def _compare(self, step: int) -> None:
@@ -104,15 +112,15 @@ class MainScript:
         The worker stays in the run meanwhile, so the run misses no partition during the main script's last test.
         """
         while True:
-            answer, main_step, _ = self._await(step, math.inf)
+            answer, main_step, _ = self._await(step, lambda: False)
             if answer is not Answer.RETURN or main_step != ENDLESS:
                 return answer is Answer.RETURN
             time.sleep(_POLL_SECONDS)  # `await_rates` returns at once while the main script is idle, so this polls.
 
-    def _await(self, step: int, deadline: float) -> tuple[Answer, int, list[float]]:
+    def _await(self, step: int, gives_up: Callable[[], bool]) -> tuple[Answer, int, list[float]]:
         while True:
             answer, main_step, rates = self._worker.await_rates(step)
-            if answer is not Answer.WAIT or self._settings.is_main_now or time.monotonic() > deadline:
+            if answer is not Answer.WAIT or self._settings.is_main_now or gives_up():
                 return answer, main_step, rates
             saving.publish_wait()
 

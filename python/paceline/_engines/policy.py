@@ -18,14 +18,14 @@ import sys
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from typing import Literal, cast
+from typing import Any, Literal, cast
 
 import torch
 from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
 from paceline._base import advice, process, saving, transfers
-from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
+from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
 from paceline._data.order import Order
 from paceline._engines.buffers import pushed_buffers
@@ -33,6 +33,7 @@ from paceline._engines.main_loop import MainRates, check_counter
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
+from paceline._engines.result import TrainingResult
 from paceline._engines.server_optimizer import WAY_OUT, GroupOptions, ServerOptimizer, unscaling
 from paceline._engines.tables import sent_whole, tables_of
 from paceline._engines.weight_guard import WeightGuard
@@ -121,6 +122,8 @@ class _Update:
     taken: list[Optimizer] = dataclasses.field(default_factory=list)  # Those that no GradScaler has told to skip.
     weight: float = 0.0
     has_later_backward: bool = False  # Whether a backward pass has followed one of the calls.
+    loss: float | None = None  # Result of `share_loss`.
+    is_applied: bool = False  # Whether the weights of a later step have arrived.
     first_gradients: Sequence[torch.Tensor | None] = ()  # The model's gradients at the first of several calls.
 
     def add(self, optimizer: Optimizer, replica: Replica) -> None:
@@ -200,7 +203,10 @@ class PolicyBackend:
         self._guard = WeightGuard(replica.model, self._tables, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
-        self._main = MainScript(self._worker, settings, replica, report_difference) if self._has_groups else None
+        self.result = TrainingResult(self._worker, settings, replica)
+        self._main = (
+            MainScript(self._worker, settings, replica, report_difference, self.result) if self._has_groups else None
+        )
         may_lead_main = self._step_positions > 1 and not self._has_groups and settings.policy != "bsp"
         self._main_rates = MainRates(self._worker, settings) if may_lead_main else None
         if text := self._servers.substitution:
@@ -219,6 +225,10 @@ class PolicyBackend:
             self._worker.done()
             answer = self._await_position(until)
         self._report_timing(ends_loop=answer is not Answer.TRAIN)
+        if self._main and (final := self.result.final()):
+            return self._follow_end(final.step)
+        if self._main and answer is not Answer.TRAIN:
+            self.result.confirm(self._step_of_weights())
         if not self._has_position:
             self._has_position = True
             self._adopt_start()
@@ -232,6 +242,20 @@ class PolicyBackend:
             return self._begin_part(part)
         self._guard.check_tables()
         return self._leave_epoch(epoch, until, part)
+
+    def _step_of_weights(self) -> int:
+        return self._replica.progress.run_start + self._part(*self._batch).step
+
+    def _follow_end(self, step: int) -> Pause:
+        """The main script has ended its training before `step`, so this script's loop ends too."""
+        is_current = self._has_position and self._step_of_weights() == step
+        has_later_buffers = self._replica.progress.step > step and self._replica.model.buffer_count
+        if (has_later_buffers or not is_current) and not self.result.fetch_weights() and not is_current:
+            self._is_over = True
+            process.exit_as_failed("this script has not got the final weights, so it cannot continue")
+        self._guard.note_final_weights()
+        self.result.confirm(step)
+        return Pause(Reason.BEHIND, step - self._replica.progress.run_start, TRAINING_OVER)
 
     def _final_step(self) -> int | None:
         """Returns the step at which the training ends, counted from the run's start, or None if that is unknown."""
@@ -321,8 +345,19 @@ class PolicyBackend:
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
         self._report_timing(ends_loop=True)
+        if self._main and self._has_position:
+            self.result.confirm(self._step_of_weights())
         self._guard.check_tables()
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
+
+    def state_facts(self, profile: dict[str, Any]) -> None:
+        self._worker.state_facts(json.dumps({"profile": profile}))
+
+    def share_loss(self, loss: float) -> None:
+        self._update.loss = loss if math.isfinite(loss) else None
+
+    def mean_loss(self) -> float | None:
+        return self._worker.loss() if self._update.is_applied else None
 
     def drain(self) -> None:
         self._worker.drain()
@@ -334,6 +369,8 @@ class PolicyBackend:
         try:
             if not self._is_over:
                 ends_early = not has_failed and self._is_still_needed()
+                if self._main and self._settings.is_main_now and not has_failed:
+                    self.result.await_others()
                 self._state.end(has_failed, self._enrollment.epoch_steps)
                 self._ask(lambda: self._worker.finish(has_failed or ends_early))
         finally:
@@ -348,6 +385,7 @@ class PolicyBackend:
         if self._main is None or self._settings.is_main_now:
             return False
         progress = self._replica.progress
+        self.result.confirm(ENDLESS)
         return self._main.run_continues(progress.step - progress.run_start)
 
     def abandon(self) -> None:
@@ -466,6 +504,8 @@ class PolicyBackend:
             if self._main and len(self._update.stepped) == 1:
                 self._main.before_push(self._part(*self._batch).step)
             self._note_hyperparameters(optimizer)
+        if self._main and self.result.final():  # Hosts with copies could make this step without the main script.
+            return
         self._take_gradients(optimizer, weight)
         if len(self._update.stepped) < len(self._replica.optimizers):
             self._push_seconds += time.perf_counter() - began
@@ -477,7 +517,7 @@ class PolicyBackend:
         # The script finds the new weights after its step, as it does alone.
         has_counted_step = len(self._update.stepped) > 1 and not is_extra
         with self._state.between_optimizers() if has_counted_step else contextlib.nullcontext():
-            self._await_position(ENDLESS, is_in_step=True)
+            self._update.is_applied = self._await_position(ENDLESS, is_in_step=True) is not Answer.RETURN
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
     def _note_hyperparameters(self, optimizer: Optimizer) -> None:
@@ -518,7 +558,7 @@ class PolicyBackend:
             options = [{**config, "lr": 0.0} for config in self._servers.configs]
         is_finite = push.is_finite and math.isfinite(update.weight)
         groups = self._servers.with_skipped(options, push.present) if is_finite else []
-        self._worker.end_step(groups, update.weight, push.max_norm, push.max_value, seconds)
+        self._worker.end_step(groups, update.weight, push.max_norm, push.max_value, seconds, update.loss)
 
     def _report_timing(self, ends_loop: bool) -> None:
         """Sends the script's time outside its steps, for the estimate of the speed-up.
@@ -534,7 +574,10 @@ class PolicyBackend:
     def _await_position(self, until: int, is_in_step: bool = False) -> Answer:
         def ask_for_batch() -> Answer:
             answer, self._batch = self._worker.next(until * self._step_positions)
-            return answer
+            final = self.result.final() if self._main and answer in (Answer.WAIT, Answer.OVER) else None
+            # The weights after a step that the main script has made too are on their way.
+            is_due = final and is_in_step and answer is Answer.WAIT and self._step_of_weights() < final.step
+            return Answer.RETURN if final and not is_due else answer
 
         answer = self._ask(ask_for_batch, is_in_step)
         if self._main:

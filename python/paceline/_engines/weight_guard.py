@@ -50,6 +50,10 @@ class WeightGuard:
         """The model has just got the servers' values."""
         self._sent = self._checksums()
 
+    def note_final_weights(self) -> None:
+        """The model has got the run's final weights, which may be newer than the last pull."""
+        self._has_trained = False
+
     def check_all_rows_next(self) -> None:
         self._checks_all_rows = True
 

@@ -186,6 +186,15 @@ BATCH_NORM = Patch(
     "An audit needs other statistics, and a dispatch mode cannot change the derivative.",
 )
 
+# ---- in the first step on partitioned data ----
+
+CLASS_WEIGHTS = Patch(
+    "torch",
+    "torch and torch._C._nn",
+    "cross_entropy_loss nll_loss_nd binary_cross_entropy_with_logits",
+    "All hosts need the same class weights, and no hook shows them.",
+)
+
 # ---- on the objects that train ----
 
 OPTIMIZER = Patch(

@@ -23,6 +23,7 @@ _HOOKS = {
     "deepspeed": "to_deepspeed",
     "transformers.training_args": "to_training_arguments",
     "transformers.trainer": "to_trainer",
+    "trl.trainer.sft_trainer": "to_trl",
     "accelerate": "to_accelerate",
     "lightning.pytorch": "to_lightning",
     "pytorch_lightning": "to_lightning",

@@ -99,6 +99,11 @@ class Cursor:
         return self._is_attached and 0 < self.setup.last_step <= self.progress.step
 
     @property
+    def has_followed_stop(self) -> bool:
+        """Whether the main script has ended a training on partitioned data, and so this script's training too."""
+        return self.run_epoch == TRAINING_OVER and self.setup.has_groups
+
+    @property
     def is_at_max_steps(self) -> bool:
         """Whether `--max-steps` has ended the script's own loop in the replica's epoch.
 

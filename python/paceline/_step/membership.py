@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Callable
 
 from paceline import _compat
-from paceline._agreement import facts, frozen, origin
+from paceline._agreement import derived, facts, frozen, origin
 from paceline._agreement.samples import AUGMENTED
 from paceline._base import advice, environment, versions
 from paceline._base.backend import Backend, Effect, Enrollment, report_unchecked
@@ -68,15 +68,6 @@ def _check_partitioned(setup: Setup) -> None:
         )
 
 
-def _warn_of_batch_norm(setup: Setup, backend: Backend, replica: Replica) -> None:
-    if setup.has_groups and setup.settings.is_main_now and replica.model.layers_of(_compat.BatchNorm):
-        text = (
-            "batch norm takes its statistics from the samples of one host, which may be a single one. If the hosts' "
-            "data differ, the model may end far worse. Use GroupNorm or LayerNorm, or keep these layers in eval mode"
-        )
-        backend.report(Effect.NOTE, "batch_norm", text)
-
-
 class Membership:
     """Holds the process's one connection, which outlasts its trainings.
 
@@ -97,6 +88,8 @@ class Membership:
         # An argument may name the script's own checkpoint, or another machine's folder.
         if is_fresh and not setup.settings.is_remote:
             found.append(facts.of_arguments())
+        if setup.has_groups and is_fresh and not setup.settings.is_resumed:  # A checkpoint has other buffers.
+            found += derived.of_buffers([_compat.unwrap(model) for model in components.models])
         self._facts = _to_state(found, setup)
         is_augmented = any(fact.name.startswith(AUGMENTED) for fact in self._facts)
         settings = {
@@ -127,7 +120,6 @@ class Membership:
             backend.report(Effect.NOTE, "newer_torch", note)
         samples = setup.division.batch_size * setup.division.accumulation
         torchrun.report_batch(backend, samples)
-        _warn_of_batch_norm(setup, backend, replica)
         gpu_notes.report(backend, setup.settings, samples)
         if setup.order and not backend.replicates:
             setup.order.run_seed = setup.settings.seed

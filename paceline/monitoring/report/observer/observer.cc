@@ -489,11 +489,14 @@ void Observer::watch_silence(Time now, double seconds, const core::RunStats& sta
       alerts_.clear("silent", rank);
       continue;
     }
-    alerts_.raise({"silent", rank, cat(core::name_of(stats, {rank}), " has stopped answering"),
-                   cat("Check that machine and its network. After ",
-                       fixed(options_.config.cluster.lost_after, 0),
-                       " s of silence the others go on without it"),
-                   seconds});
+    alerts_.raise(
+        {"silent", rank, cat(core::name_of(stats, {rank}), " has stopped answering"),
+         cat("Check that machine and its network. After ",
+             fixed(options_.config.cluster.lost_after, 0), " s of silence ",
+             stats.partitions.empty()
+                 ? "the others go on without it"
+                 : "it counts as lost. The run waits if no other host has its partitions"),
+         seconds});
   }
 }
 

@@ -6,7 +6,9 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 #include "paceline/core/alerts.h"
+#include "paceline/parameter_server/coordinator/membership/totals.h"
 #include "paceline/parameter_server/data_set.h"
 
 namespace paceline::parameter_server {
@@ -47,8 +49,8 @@ Status check_sizes(const protocol::OwnPartitions& own, const protocol::DataParti
 }
 
 // Returns the set, with the partitions of `own` as the held ones.
-Result<protocol::DataPartitions> locate(const protocol::OwnPartitions& own,
-                                        protocol::DataPartitions set) {
+Result<protocol::DataSet> locate(const protocol::OwnPartitions& own, protocol::DataSet whole) {
+  protocol::DataPartitions& set = whole.partitions;
   if (set.names.empty()) {
     return invalid("the run has begun without paceline.partitioned()",
                    "use the script with which it began, or start a new run");
@@ -65,8 +67,11 @@ Result<protocol::DataPartitions> locate(const protocol::OwnPartitions& own,
     set.held.push_back(*place);
   }
   if (auto ok = check_sizes(own, set, "in the run's training set"); !ok) return fail(ok.error());
+  for (const protocol::Totals& totals : own.totals) {
+    if (auto ok = check_totals(whole.totals, totals); !ok) return fail(ok.error());
+  }
   std::ranges::sort(set.held);
-  return set;
+  return whole;
 }
 
 }  // namespace
@@ -103,6 +108,11 @@ Status DataSetAgreement::check_against_others(WorkerId worker,
     }
     if (auto ok = check_sizes(own, other.partitions, cat("on ", printable(other.machine))); !ok)
       return ok;
+    if (own.totals.empty() != other.totals.empty()) {
+      return invalid(cat("only one of the scripts on ", printable(own.machine), " and ",
+                         printable(other.machine), " asks for totals"),
+                     "use the same script on all hosts");
+    }
   }
   if (names.size() <= protocol::kMaxPartitions) return {};
   return invalid(cat("the hosts have more than ", protocol::kMaxPartitions, " partitions"),
@@ -135,24 +145,32 @@ DataSetAgreement::Attendance DataSetAgreement::attendance() const {
 }
 
 // Returns null while the set is unknown, and a set without partitions if the run has none.
-std::optional<protocol::DataPartitions> DataSetAgreement::find_set() const {
+std::optional<Result<protocol::DataSet>> DataSetAgreement::find_set() const {
   const core::RunHistory& history = options_.history;
   if (roster_.has_model()) return parse_data_set(roster_.inputs());
-  if (!stats_.model.data_set.names.empty()) return stats_.model.data_set;
+  if (!stats_.model.data_set.partitions.names.empty()) return stats_.model.data_set;
   if (history.resume) return parse_data_set(history.resume->inputs);
   if (has_trained()) return std::nullopt;
 
   const auto [hosts, late, ended] = attendance();
   if (hosts < wanted_hosts() || !late.empty() || !ended.empty()) return std::nullopt;
-  std::map<std::string, std::uint64_t> sizes;
+  return union_of_waiting();
+}
+
+// The totals are added in the order of the partitions' names, so their rounding never varies.
+Result<protocol::DataSet> DataSetAgreement::union_of_waiting() const {
+  std::map<std::string, std::pair<const protocol::OwnPartitions*, std::size_t>> first_copies;
   for (const auto& [worker, own] : waiting_) {
     for (std::size_t p = 0; p < own.partitions.names.size(); ++p)
-      sizes.emplace(own.partitions.names[p], own.partitions.sizes[p]);
+      first_copies.try_emplace(own.partitions.names[p], &own, p);
   }
-  protocol::DataPartitions set;
-  for (const auto& [name, size] : sizes) {
-    set.names.push_back(name);
-    set.sizes.push_back(size);
+  protocol::DataSet set;
+  for (const auto& [name, copy] : first_copies) {
+    const auto [own, place] = copy;
+    set.partitions.names.push_back(name);
+    set.partitions.sizes.push_back(own->partitions.sizes[place]);
+    if (own->totals.empty()) continue;
+    if (auto ok = add_totals(set.totals, own->totals[place]); !ok) return fail(ok.error());
   }
   return set;
 }
@@ -160,14 +178,36 @@ std::optional<protocol::DataPartitions> DataSetAgreement::find_set() const {
 void DataSetAgreement::answer_if_known() {
   const auto set = is_waiting() ? find_set() : std::nullopt;
   if (!set) return;
-  stats_.model.data_set = *set;
+  const bool is_new =
+      stats_.model.data_set.partitions.names.empty() && !options_.history.resume && !has_trained();
+  if (is_new) note_sole_holders();
+  if (*set) stats_.model.data_set = **set;
   for (const auto& [worker, own] : std::exchange(waiting_, {})) {
-    if (const auto located = locate(own, *set)) {
-      out_.send(worker_node(worker), protocol::DataSet{*located});
+    if (const auto located = *set ? locate(own, **set) : *set) {
+      out_.send(worker_node(worker), *located);
     } else {
       refuse(worker, located.error());
     }
   }
+}
+
+void DataSetAgreement::note_sole_holders() {
+  std::map<std::string_view, std::vector<WorkerId>> holders;
+  for (const auto& [worker, own] : waiting_) {
+    for (const std::string& name : own.partitions.names) holders[name].push_back(worker);
+  }
+  for (const auto& [name, workers] : holders) {
+    const auto is_on_same_host = [&, first = workers.front()](WorkerId other) {
+      return roster_.machines().share_a_host(first, other);
+    };
+    if (std::ranges::all_of(workers, is_on_same_host))
+      sole_holders_.insert(workers.begin(), workers.end());
+  }
+}
+
+Status DataSetAgreement::check(const protocol::StepFacts& facts) {
+  if (!first_facts_) first_facts_ = facts;
+  return core::check_agreement(facts, *first_facts_);
 }
 
 // The worker's own host shows the reason too.

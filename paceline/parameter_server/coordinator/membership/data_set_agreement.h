@@ -2,6 +2,7 @@
 
 #include <map>
 #include <optional>
+#include <set>
 
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
@@ -11,7 +12,8 @@ namespace paceline::parameter_server {
 
 // A script needs the length of its training set before it can create its scheduler, and so before
 // it joins the run. If the data is partitioned, each script therefore states its own partitions
-// first. The hosts that start the run define the set, and this class tells it to them (ADR 33).
+// first. The hosts that start the run define the set and its totals, and this class tells it to
+// them (ADR 33).
 //
 // Invariants:
 //   (1) a run has one set, also after a new coordinator and after a resume;
@@ -26,8 +28,13 @@ class DataSetAgreement {
   // The worker repeats its message until it gets the set, or a refusal.
   void take(WorkerId worker, const protocol::OwnPartitions& own);
   void forget(WorkerId worker) { waiting_.erase(worker); }  // Its process or its host is gone.
+  // Fails if the facts differ from those that the first script has stated.
+  Status check(const protocol::StepFacts& facts);
   // Returns why the run must end, once the wait is too long.
   std::optional<core::Stop> tick();
+  // Whether this worker's host alone has brought a partition to the set that this coordinator has
+  // defined.
+  bool is_sole_holder(WorkerId worker) const { return sole_holders_.contains(worker); }
   bool is_waiting() const { return !waiting_.empty(); }
 
  private:
@@ -38,12 +45,14 @@ class DataSetAgreement {
   };
 
   Status check_against_others(WorkerId worker, const protocol::OwnPartitions& own) const;
-  std::optional<protocol::DataPartitions> find_set() const;
+  std::optional<Result<protocol::DataSet>> find_set() const;
+  Result<protocol::DataSet> union_of_waiting() const;
   std::uint32_t wanted_hosts() const;
   Attendance attendance() const;
   // Such a run has a set, and a worker will bring it.
   bool has_trained() const { return options_.history.restores || options_.history.reached > 0; }
   void answer_if_known();
+  void note_sole_holders();
   void refuse(WorkerId worker, const Error& error);
 
   const CoordinatorOptions& options_;
@@ -51,6 +60,8 @@ class DataSetAgreement {
   const Roster& roster_;
   core::RunStats& stats_;
   std::map<WorkerId, protocol::OwnPartitions> waiting_;
+  std::set<WorkerId> sole_holders_;
+  std::optional<protocol::StepFacts> first_facts_;
   Time waits_since_{};
   core::Reminder reminder_;
   std::uint32_t reported_hosts_ = 0;

@@ -18,6 +18,12 @@ class DataSetAgreementTest : public CoordinatorTest {
     const protocol::DataPartitions own{.sizes = std::move(sizes), .names = std::move(names)};
     return step_in(worker_node({worker}), protocol::OwnPartitions{"host", own, is_named});
   }
+  core::Outputs state_totals(std::uint32_t worker, const std::string& name,
+                             protocol::Totals totals) {
+    return step_in(worker_node({worker}),
+                   protocol::OwnPartitions{
+                       "host", {.sizes = {3}, .names = {name}}, true, {std::move(totals)}});
+  }
   static std::string refusal(const core::Outputs& outputs) {
     const auto expelled = sent<protocol::Expelled>(outputs);
     return expelled.empty() ? "" : expelled[0].why;
@@ -66,7 +72,7 @@ TEST_F(DataSetAgreementTest, ALaterCoordinatorAndAResumeKeepTheSet) {
   make("bsp", 1);
   EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), ElementsAre(north_and_south({1})));
 
-  core::Checkpoint checkpoint{.inputs = data_set_text(north_and_south({}).partitions)};
+  core::Checkpoint checkpoint{.inputs = data_set_text(north_and_south({}))};
   options_.history = {.resume = std::make_shared<core::Checkpoint>(checkpoint)};
   make("bsp", 1);
   EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), ElementsAre(north_and_south({1})));
@@ -75,6 +81,58 @@ TEST_F(DataSetAgreementTest, ALaterCoordinatorAndAResumeKeepTheSet) {
   options_.history = {.resume = std::make_shared<core::Checkpoint>(checkpoint)};
   make("bsp", 1);
   EXPECT_THAT(refusal(state(0, {"south"}, {5})), HasSubstr("without paceline.partitioned()"));
+}
+
+TEST_F(DataSetAgreementTest, TotalsCountEachPartitionOnceAndOutlastAResume) {
+  make_hosts(3, 3);
+  const protocol::Totals north = {{"sum", "[2]", {0.1, 2}}, {"cats", "number", {4}}};
+  state_totals(0, "north", north);
+  state_totals(1, "north", north);
+  const auto answers =
+      sent<protocol::DataSet>(state_totals(2, "south", {{"sum", "[2]", {0.2, 5}}}));
+  const protocol::Totals sums = {{"cats", "number", {4}}, {"sum", "[2]", {0.1 + 0.2, 7}}};
+  ASSERT_THAT(answers, SizeIs(3));
+  for (const protocol::DataSet& answer : answers) EXPECT_EQ(answer.totals, sums);
+
+  const core::Checkpoint checkpoint{.inputs = data_set_text(answers[0])};
+  options_.history = {.resume = std::make_shared<core::Checkpoint>(checkpoint)};
+  make("bsp", 1);
+  EXPECT_THAT(sent<protocol::DataSet>(state_totals(0, "north", north)), ElementsAre(answers[0]));
+  EXPECT_THAT(refusal(state_totals(0, "north", {{"dogs", "number", {1}}})),
+              HasSubstr("without the total dogs"));
+}
+
+TEST_F(DataSetAgreementTest, TotalsThatCannotBeAddedAreRefused) {
+  make_hosts(2, 2);
+  state_totals(0, "north", {{"sum", "[2]", {1, 2}}});
+  EXPECT_THAT(refusal(state(1, {"south"}, {3})), HasSubstr("asks for totals"));
+  const core::Outputs outputs = state_totals(1, "south", {{"sum", "[1]", {1}}});
+  EXPECT_THAT(sent<protocol::Expelled>(outputs), SizeIs(2));
+  EXPECT_THAT(refusal(outputs), HasSubstr("sum is [1] in one partition, but [2] in another"));
+}
+
+TEST_F(DataSetAgreementTest, TheRunEndsIfItRefusesTheOnlyHolderOfAPartitionAtItsStart) {
+  for (const bool is_copy : {false, true}) {
+    make_hosts(2, 2);
+    servers_in();
+    state(0, {"north"}, {3});
+    state(1, {is_copy ? "north" : "south"}, {3});
+    core::Outputs outputs;
+    for (const std::uint32_t worker : {0U, 1U}) {
+      protocol::Join join = joining(100 + worker, 1);
+      join.profile.facts = {{"data", "the list of classes", worker == 0 ? "ash" : "oak"}};
+      outputs = step_in(worker_node({worker}), join);
+    }
+    EXPECT_THAT(is_copy ? refusal(outputs) : stop_of(outputs).value_or(core::Stop{}).why,
+                HasSubstr("classes is oak"));
+    EXPECT_EQ(stop_of(outputs).has_value(), !is_copy);
+    options_.machines.clear();
+  }
+}
+
+TEST(DataSetText, ASetWithoutTotalsKeepsTheTextOfItsCheckpoints) {
+  EXPECT_EQ(data_set_text({{.sizes = {5}, .names = {"south"}}}),
+            R"({"partitions":["south"],"samples":[5]})");
 }
 
 TEST_F(DataSetAgreementTest, TheWaitOutlastsTheStartTimeoutAndEndsAtItsOwn) {

@@ -113,7 +113,7 @@ class LossReport(Watcher):
         self._count_own_samples(window)
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
-        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "synchronous")
+        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "synchronous") or setup.has_groups
         if is_whole:
             epoch.whole_steps += 1
         epoch.steps = window.index + 1
