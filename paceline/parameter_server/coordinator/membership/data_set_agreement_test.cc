@@ -120,6 +120,7 @@ TEST_F(DataSetAgreementTest, TheRunEndsIfItRefusesTheOnlyHolderOfAPartitionAtIts
     core::Outputs outputs;
     for (const std::uint32_t worker : {0U, 1U}) {
       protocol::Join join = joining(100 + worker, 1);
+      join.inputs = {'x'};  // Only scripts on partitioned data have any.
       join.profile.facts = {{"data", "the list of classes", worker == 0 ? "ash" : "oak"}};
       outputs = step_in(worker_node({worker}), join);
     }
