@@ -384,6 +384,9 @@ class Cursor:
             return self.setup.order.window(progress.run_start + run_step - progress.epoch_start)
         epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self.setup.epoch_steps)
         if epochs and self.setup.order.run_seed is None:
+            if epochs < 0 and progress.epoch + epochs not in self._last_epochs:
+                text = "the run has left out some samples of an earlier epoch, which a lost or late worker had owed"
+                self.backend.report(Effect.DIFFERENCE, "lost_samples", text)
             return self._last_epochs.get(progress.epoch + epochs, [])[index * count : (index + 1) * count]
         return self.setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
 

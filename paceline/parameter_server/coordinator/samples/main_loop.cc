@@ -13,7 +13,8 @@ std::uint64_t MainLoop::next_batch() const {
 // A successor of worker 0 has no right count to lose. And only a second opinion tells a broken
 // machine from bad samples, which matters more than the count.
 bool MainLoop::may_repeat(const Batch& samples) const {
-  if (!roster_.split().may_count || worker() != WorkerId{0}) return true;
+  const bool is_accepted = std::ranges::count(roster_.profile().accepted, "counter") > 0;
+  if (!roster_.split().may_count || is_accepted || worker() != WorkerId{0}) return true;
   const std::optional<WorkerId> doubted = samples.failed ? samples.failed : quarantine_.suspect();
   return doubted && doubted != worker();
 }
