@@ -20,7 +20,7 @@ data = torch.utils.data.TensorDataset(x, y, torch.arange(len(x)))
 loader = torch.utils.data.DataLoader(data, batch_size=8, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(8, 16), torch.nn.ReLU(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 session = paceline.Session.current()
 
 (folder / f"pid-{paceline.rank()}-{os.getpid()}").touch()

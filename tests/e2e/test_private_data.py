@@ -38,6 +38,7 @@ def train(batches):
             scheduler.step()
             optimizer.zero_grad()
 """
+CODE = ["--code", "frc:s=1", "--accept-difference=counter"]
 SCRIPT = """
 import os, pathlib, paceline
 
@@ -100,7 +101,7 @@ def test_each_step_is_that_of_one_machine(tmp_path, workers, names, options):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("method", [["--sync", "bsp"], ["--code", "frc:s=1"]], ids=["bsp", "frc"])
+@pytest.mark.parametrize("method", [["--sync", "bsp"], CODE], ids=["bsp", "frc"])
 def test_the_steps_stay_the_same_when_fast_scripts_take_over_partitions(tmp_path, method):
     """The main script is slow, and begins with the largest partition."""
     (tmp_path / "train.py").write_text(script(list(SIZES), epochs=4))
@@ -153,7 +154,7 @@ def test_a_code_outlasts_a_freeze_a_death_and_a_resume_and_refuses_other_data(ho
     text = script("os.environ['NAMES'].split()", epochs=1000)
     text = text.replace("+ number\n", "+ number + float(os.environ.get('SHIFT', 0))\n")
     run = PrivateRun(hosts, tmp_path, text)
-    run.begin(["east north", "south ", "east north", "south "], "--code", "frc:s=1")
+    run.begin(["east north", "south ", "east north", "south "], *CODE)
     run.wait_for_updates()
     hosts.send_signal(2, signal.SIGSTOP)
     run.wait_for_updates()

@@ -51,7 +51,8 @@ model = torch.nn.Sequential(
     torch.nn.Linear(8, 16), torch.nn.BatchNorm1d(16), torch.nn.ReLU(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=360)
-model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler)
+model, optimizer, loader, scheduler = paceline.prepare(
+    model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 assert len(loader) == 120
 
 with open(folder / f"seen-{paceline.rank()}", "w", buffering=1) as seen:
