@@ -258,13 +258,6 @@ struct Calibrated {
   bool operator==(const Calibrated&) const = default;
 };
 
-// The coordinator tells the main worker that the plan leaves it out. Its script may still run its
-// loop on dummy batches while the others wait. With the rule, it can make these batches small.
-struct Idle {
-  PartRule rule = {};
-  bool operator==(const Idle&) const = default;
-};
-
 // A sketch has this number of floats for each group of tensors.
 inline constexpr std::size_t kSketchColumns = 8;
 
@@ -492,7 +485,7 @@ struct Finding {
     Waits,       // No step may be repeated or missed, so the run waits for late workers.
     Difference,  // The result is not that of the script alone.
     Multiple,    // A part must be a multiple of `number` positions. The run shows the text once.
-    NoMerges,    // Merges would harm the script. The text is the difference that they make.
+    NoMerges,    // Merges would harm the script, so no hint recommends them.
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
     EachBatch,   // The script needs PartRule::exchanges_each_batch.

@@ -31,8 +31,8 @@ using MessageVariant = std::variant<
     Unreachable, Reroute, Lead, Backup, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
     BackgroundAudit, Merged, Decisions, Rebase, Invitation, Sketch, PushBucket, ScriptTiming,
     SharedEvaluation, Begun, DropBackup, GroupStore, GroupFormed, GroupFailed, GroupBusy,
-    LeaveGroup, Calibrate, Idle, Calibrated, ShardNorms, FetchOptimizer, FetchScriptState,
-    ScriptState, PushCorrupt, OwnPartitions, DataSet, LearningRates, TrainingResult, StepFacts>;
+    LeaveGroup, Calibrate, Calibrated, ShardNorms, FetchOptimizer, FetchScriptState, ScriptState,
+    PushCorrupt, OwnPartitions, DataSet, LearningRates, TrainingResult, StepFacts>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -130,8 +130,6 @@ class Action(enum.Enum):
 
     CALIBRATE = 11
 
-    IDLE = 12
-
 class Outcome(enum.Enum):
     WAIT = 0
 
@@ -210,7 +208,7 @@ class Effect(enum.IntEnum):
     """A part must be a multiple of `number` positions."""
 
     NO_MERGES = 4
-    """Merges would harm the script. The text says how."""
+    """Merges would harm the script."""
 
     UNCHECKED = 5
     """

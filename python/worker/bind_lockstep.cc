@@ -52,8 +52,7 @@ void bind_enums(nb::module_& module) {
       .value("AUDIT", Action::Audit)
       .value("BRIEF_SNAPSHOT", Action::BriefSnapshot)
       .value("RESULT_SNAPSHOT", Action::ResultSnapshot)
-      .value("CALIBRATE", Action::Calibrate)
-      .value("IDLE", Action::Idle);
+      .value("CALIBRATE", Action::Calibrate);
   nb::enum_<Outcome>(module, "Outcome")
       .value("WAIT", Outcome::Wait)
       .value("MEAN", Outcome::Mean)
@@ -93,7 +92,7 @@ void bind_enums(nb::module_& module) {
              "The run waits for late workers, and shows the text when it first does so.")
       .value("DIFFERENCE", Effect::Difference, "The result is not that of the script alone.")
       .value("MULTIPLE", Effect::Multiple, "A part must be a multiple of `number` positions.")
-      .value("NO_MERGES", Effect::NoMerges, "Merges would harm the script. The text says how.")
+      .value("NO_MERGES", Effect::NoMerges, "Merges would harm the script.")
       .value("UNCHECKED", Effect::Unchecked,
              "The result may differ from that of the script alone, and no check can tell.")
       .value("SLICED", Effect::Sliced,

@@ -24,7 +24,7 @@ class ScriptLoop {
  public:
   // An order for a script that has no round.
   struct IdleOrder {
-    Action action;  // Audit, Calibrate or Idle.
+    Action action;  // Audit or Calibrate.
     protocol::PartRule rule;
     protocol::Audit audit;
   };

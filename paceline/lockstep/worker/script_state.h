@@ -27,7 +27,6 @@ enum class Action : std::uint8_t {
   BriefSnapshot,   // It calls done() with the essential part of its state.
   ResultSnapshot,  // The same with its model.
   Calibrate,       // It only times the tasks of Assignment::audit, without changing anything.
-  Idle,            // It notes Assignment::rule, and asks again.
 };
 
 constexpr bool is_snapshot(Action action) {

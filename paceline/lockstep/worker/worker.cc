@@ -115,9 +115,6 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       [&](const protocol::Calibrate& order) {
         orders.idle = {Action::Calibrate, order.rule, {.tasks = order.tasks}};
       },
-      [&](const protocol::Idle& order) {
-        orders.idle = {Action::Idle, order.rule, {}};
-      },
       [&](const protocol::EpochOver& over) { orders.over = over; },
       [&](const protocol::ReplicaOffer& offer) {
         if (offer.load_round) orders.over.reset();

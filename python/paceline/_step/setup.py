@@ -112,11 +112,15 @@ class Setup:
         return bool(self.settings.policy)
 
     @property
+    def may_count(self) -> bool:
+        """Whether the script has its own loop, and has not declared that it keeps no count."""
+        return self.has_own_loop and self.depends_on_iteration_count
+
+    @property
     def ends_with_schedule(self) -> bool:
         """Whether the script may stop by a count of its own, although its loop runs only some of the steps."""
-        may_count = self.has_own_loop and self.depends_on_iteration_count
         is_accepted = "counter" in self.settings.accepted_topics
-        return may_count and is_accepted and bool(self.settings.policy) and not self.settings.max_steps
+        return self.may_count and is_accepted and bool(self.settings.policy) and not self.settings.max_steps
 
     @property
     def must_slice(self) -> bool:
@@ -285,7 +289,7 @@ class Setup:
         return Auditing(
             is_possible=bool(self.order and replica.optimizers) and not replica.model.written_in_forward,
             can_add_dry_runs=not self.has_own_loop,
-            may_count=self.has_own_loop and self.depends_on_iteration_count,
+            may_count=self.may_count,
             has_sub_batches=0 < self.sub_batcher.limit < self.division.batch_size,
             has_private_samples=any(name.startswith(UNSEEDED) for name in fact_names),
         )

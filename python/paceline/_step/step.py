@@ -64,8 +64,7 @@ class Step:
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
         self._suppressed_updates = 0  # Optimizer calls in iterations that must not update.
         self._is_irreversible = window.start is not Start.REPEATABLE
-        may_count = setup.has_own_loop and setup.depends_on_iteration_count
-        self._counts_if_failed = may_count and setup.settings.is_main_now
+        self._counts_if_failed = setup.may_count and setup.settings.is_main_now
         self._has_failed: bool | None = None  # Outcome of a step that has ended.
         self._exchange = window.assignment.exchange if window.assignment else None
         # A group without samples in this step pushes too, because the others may need its learning rate.

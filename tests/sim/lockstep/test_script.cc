@@ -117,7 +117,7 @@ bool TestScript::ask() {
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&TestScript::validate);
   if (action == Action::Train) return take_assignment();
-  if (action == Action::Audit || action == Action::Calibrate || action == Action::Idle)
+  if (action == Action::Audit || action == Action::Calibrate)
     return go(&TestScript::end_audit, begin_audit_passes());
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));

@@ -14,7 +14,6 @@ constexpr const char* kIncomplete = "incomplete_step";
 
 void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
-  if (finding.effect == NoMerges) harm_of_merges_ = finding;
   if (finding.effect == Sliced) metrics_.note_sliced();
   if (finding.effect == NoServers) suits_servers_ = false;
   if (finding.effect == NoMerges || finding.effect == NoServers) return;
@@ -39,7 +38,6 @@ void Findings::warn_once(const std::string& text) {
 void Findings::begin_phase() {
   has_merged_ = false;
   waits_.reset();
-  harm_of_merges_.reset();
   std::erase_if(seen_,
                 [](const auto& key) { return key.first == protocol::Finding::Effect::Waits; });
 }
@@ -49,11 +47,7 @@ bool Findings::allow_taking_over() {
   return !waits_;
 }
 
-void Findings::note_merge() {
-  has_merged_ = true;
-  if (harm_of_merges_)
-    take({protocol::Finding::Effect::Difference, harm_of_merges_->kind, harm_of_merges_->text});
-}
+void Findings::note_merge() { has_merged_ = true; }
 
 void Findings::note_lost_change() {
   metrics_.add_difference(

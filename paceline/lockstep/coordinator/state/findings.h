@@ -41,7 +41,6 @@ class Findings {
   std::set<std::pair<protocol::Finding::Effect, std::string>> seen_;
   std::set<std::string> warnings_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
-  std::optional<protocol::Finding> harm_of_merges_;
   bool has_merged_ = false;
   bool suits_servers_ = true;  // It outlasts a phase, because a hint is about the whole script.
 };

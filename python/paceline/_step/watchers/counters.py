@@ -59,7 +59,7 @@ class CounterWatch(Watcher):
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._report_count = functools.cache(functools.partial(backend.report, Effect.UNCHECKED, "own_count"))
-        self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
+        self._may_count = setup.may_count
         earlier_tracker = earlier._tracker if earlier else None
         self._tracker: MismatchTracker = MismatchTracker(setup, cursor, replica.progress.step, earlier_tracker)
         self._dependencies = Dependencies(setup, replica, cursor)
