@@ -48,6 +48,7 @@ _MAX_DIAGNOSTIC = 500  # Characters. protocol::Finding allows 2000 bytes.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 _FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
+_LAST_PULL_WAITS = 30  # Waits of 100 ms for the last step's weights, before the script fetches them.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 _LATE_UPDATE = (
     "an optimizer has left out its step in a batch. The servers still apply the other optimizers' steps, "
@@ -186,6 +187,7 @@ class PolicyBackend:
         # Whether the script has ended a window without a step of each optimizer, and the run does not know that yet.
         self._has_unreported_end = False
         self._is_over = False
+        self._has_final_weights = False
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
         if enrollment.auditing.may_count:
             check_counter(settings, has_whole_batches=self._step_positions == 1)
@@ -248,6 +250,13 @@ class PolicyBackend:
 
     def _follow_end(self, step: int) -> Pause:
         """The main script has ended its training before `step`, so this script's loop ends too."""
+        self._take_final_weights(step)
+        return Pause(Reason.BEHIND, step - self._replica.progress.run_start, TRAINING_OVER)
+
+    def _take_final_weights(self, step: int) -> None:
+        if self._has_final_weights:
+            return
+        self._has_final_weights = True
         is_current = self._has_position and self._step_of_weights() == step
         has_later_buffers = self._replica.progress.step > step and self._replica.model.buffer_count
         if (has_later_buffers or not is_current) and not self.result.fetch_weights() and not is_current:
@@ -255,7 +264,6 @@ class PolicyBackend:
             process.exit_as_failed("this script has not got the final weights, so it cannot continue")
         self._guard.note_final_weights()
         self.result.confirm(step)
-        return Pause(Reason.BEHIND, step - self._replica.progress.run_start, TRAINING_OVER)
 
     def _final_step(self) -> int | None:
         """Returns the step at which the training ends, counted from the run's start, or None if that is unknown."""
@@ -345,7 +353,9 @@ class PolicyBackend:
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
         self._report_timing(ends_loop=True)
-        if self._main and self._has_position:
+        if self._main and (final := self.result.final()):
+            self._take_final_weights(final.step)
+        elif self._main and self._has_position:
             self.result.confirm(self._step_of_weights())
         self._guard.check_tables()
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
@@ -572,12 +582,15 @@ class PolicyBackend:
             self._worker.report_timing(self._side_seconds, now - self._began)
 
     def _await_position(self, until: int, is_in_step: bool = False) -> Answer:
+        waits = itertools.count()
+
         def ask_for_batch() -> Answer:
             answer, self._batch = self._worker.next(until * self._step_positions)
             final = self.result.final() if self._main and answer in (Answer.WAIT, Answer.OVER) else None
-            # The weights after a step that the main script has made too are on their way.
+            # The weights after a step that the main script has made too are on their way, unless this worker has
+            # become idle.
             is_due = final and is_in_step and answer is Answer.WAIT and self._step_of_weights() < final.step
-            return Answer.RETURN if final and not is_due else answer
+            return Answer.RETURN if final and not (is_due and next(waits) < _LAST_PULL_WAITS) else answer
 
         answer = self._ask(ask_for_batch, is_in_step)
         if self._main:
