@@ -66,7 +66,7 @@ import accelerate
 accelerator = accelerate.Accelerator(cpu=True)
 loader = torch.utils.data.DataLoader(train_set, batch_size=8, shuffle=True)
 net, optimizer, scheduler, loader = accelerator.prepare(net, *optimize(net.parameters()), loader)
-losses, logs = [], []
+losses, logs = [], {}
 for epoch in paceline.epochs(9):
     for batch in loader:
         optimizer.zero_grad()
@@ -74,10 +74,10 @@ for epoch in paceline.epochs(9):
         optimizer.step()
     losses.append(next(validation_losses))
     scheduler.step(losses[-1])
-    logs.append(paceline.epoch_loss(0))
+    logs[epoch] = paceline.epoch_loss(0)
     if losses[-4:] == [1] * 4:
         break
-keep(net, logs[:4])
+keep(net, logs.get(8, logs.get(3)))  # The loss of the last epoch that the main worker has trained.
 """
 LIGHTNING = """
 import lightning
