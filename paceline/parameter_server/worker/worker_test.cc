@@ -143,7 +143,9 @@ TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
   computed(0);
   lease(1);
   const core::Outputs again = step(from(kCoordinator, protocol::Expelled{1, "silence"}));
-  EXPECT_THAT(sent<protocol::Join>(again), ElementsAre(protocol::Join{9, 2, 2, 10, {{"w", {2}}}}));
+  protocol::Join join{9, 2, 2, 10, {{"w", {2}}}};
+  join.reached = 8;  // Its script has seen these samples, whatever becomes of its push.
+  EXPECT_THAT(sent<protocol::Join>(again), ElementsAre(join));
   welcome(4, false, 2);
   EXPECT_THAT(step(from(kCoordinator, protocol::Expelled{1, "late"})), IsEmpty());
   EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty());
