@@ -67,7 +67,7 @@ class FakeServers:
         values = torch.from_dlpack(gradient).flatten()
         self.vector[offset : offset + len(values)] = values
 
-    def end_step(self, groups, weight, max_norm, max_value, seconds):
+    def end_step(self, groups, weight, max_norm, max_value, seconds, loss):
         self.positions.pop(0)
         self.pushes.append(([group.lr for group in groups], weight, max_norm, max_value))
         self.seconds.append(seconds)
