@@ -269,6 +269,11 @@ def scales_by_frequency(node: Node) -> bool:
     return bool(getattr(node, "_saved_scale_grad_by_freq", False))
 
 
+def is_mean_of_scalar(node: Node) -> bool:
+    """Says whether a node of an autograd graph takes the mean of a tensor without dimensions."""
+    return node.name().startswith("MeanBackward") and getattr(node, "_saved_self_sym_sizes", None) == ()
+
+
 def is_in_compiled_function() -> bool:
     """Says whether the caller would be compiled outside `without_compiling`.
 

@@ -155,6 +155,8 @@ def distillation(model, x):
     "loss, factor",
     [
         (squares, 2),
+        (lambda model, x: squares(model, x).mean(), 2),
+        (lambda model, x: torch.stack([squares(model, x[0])]).mean(), 1),
         (lambda model, x: nn.L1Loss(reduction="sum")(model(x), x) + squares(model, x).double(), 2),
         (lambda model, x: F.cross_entropy(model(x), x.argmax(1), reduction="sum", label_smoothing=0.1), 2),
         (lambda model, x: F.binary_cross_entropy_with_logits(model(x), x.sigmoid(), reduction="sum"), 2),

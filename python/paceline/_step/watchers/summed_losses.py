@@ -39,6 +39,11 @@ class _Term(enum.Enum):
     OTHER = enum.auto()  # Anything else, also a summed loss that the script divides by its size.
 
 
+def _is_neutral(node: Node) -> bool:
+    """Scripts for `DataParallel` call `loss.mean()`, which does nothing to a scalar."""
+    return node.name().startswith(_NEUTRAL) or _compat.is_mean_of_scalar(node)
+
+
 class _Path(NamedTuple):
     """The operations between the loss and one of its terms."""
 
@@ -49,7 +54,7 @@ class _Path(NamedTuple):
     def through(self, node: Node) -> _Path:
         operand = _compat.constant_operand(node)
         if operand is None:
-            return self._replace(is_linear=self.is_linear and node.name().startswith(_NEUTRAL))
+            return self._replace(is_linear=self.is_linear and _is_neutral(node))
         if node.name().startswith("DivBackward"):
             return self._replace(divisors=(*self.divisors, operand))
         return self._replace(factors=self.factors | {operand})
@@ -127,7 +132,7 @@ def _terms(roots: Sequence[Node | None]) -> Iterator[tuple[set[int] | None, _Pat
         seen.add((node, path))
         if _SUMMED in node.metadata:
             yield node.metadata[_SUMMED], path
-        elif node not in above or node.name().startswith("MeanBackward"):
+        elif node not in above or (node.name().startswith("MeanBackward") and not _is_neutral(node)):
             yield None, path
         else:
             below = path.through(node)
