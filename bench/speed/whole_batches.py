@@ -3,17 +3,13 @@
 This writes the table of docs/explanation/learning.md.
 
 A small network learns to remove noise from images. Step floors emulate the workers' speeds: every second worker is
-half as fast. If a row diverges, the script repeats it with the setting that the run advises.
-The script fails if a diverging run gives no advice, or if the advice does not help.
+half as fast. The script fails if a run diverges.
 """
 
 import gzip
-import math
 import pathlib
-import re
 import statistics
 import sys
-from typing import NamedTuple
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
@@ -25,9 +21,6 @@ STEPS, SEEDS, HELD_OUT = 600, (1, 2), 500
 SETTINGS = [("AdamW", 0.001), ("SGD", 0.02), ("SGD", 0.1)]  # SGD has a momentum of 0.9.
 FLOORS_MS = [(20, 40), (60, 120) * 4]
 DIVERGED_LOSS = 0.9  # A model that predicts no noise at all has a loss of 1.
-KEY = "optimizer.clip_spikes"
-ABOUT_DIVERGENCE = re.compile(rf"^.*(?:diverg|{KEY}).*$", re.MULTILINE)
-ADVICE = re.compile(rf"{KEY}\D{{1,20}}(\d+(?:\.\d+)?)")
 
 
 def load_images(count: int) -> torch.Tensor:
@@ -75,44 +68,12 @@ def work(name: str, rate: str, seed: str) -> None:
         live.report(loss=loss)
 
 
-class Outcome(NamedTuple):
-    loss: float  # NaN if the run stopped because it diverged.
-    messages: list[str]  # The run's lines about divergence.
-
-    @property
-    def has_diverged(self) -> bool:
-        return not self.loss < DIVERGED_LOSS
-
-
-def run(name: str, rate: float, floors: tuple[int, ...], seed: int, *settings: str) -> Outcome:
-    options = ["--sync", "elastic_bsp", "--step-floor-ms", ",".join(map(str, floors)), *settings]
+def run(name: str, rate: float, floors: tuple[int, ...], seed: int) -> float:
+    """Returns the held-out loss."""
+    options = ["--sync", "elastic_bsp", "--step-floor-ms", ",".join(map(str, floors))]
     machine = live.Machine(options=options, workers=len(floors))
-    try:
-        (report,) = live.train([live.Run([__file__, name, rate, seed], [machine])])
-    except live.RunFailed as failure:
-        if messages := ABOUT_DIVERGENCE.findall(failure.output):
-            return Outcome(math.nan, messages)
-        raise
-    return Outcome(report["loss"], ABOUT_DIVERGENCE.findall(report["output"]))
-
-
-def loss_text(outcomes: list[Outcome]) -> str:
-    if diverged := sum(outcome.has_diverged for outcome in outcomes):
-        return f"diverges on {diverged} of {len(outcomes)} seeds"
-    return f"{statistics.mean(outcome.loss for outcome in outcomes):.3f}"
-
-
-def follow_advice(name: str, rate: float, floors: tuple[int, ...], diverged: list[Outcome]) -> tuple[str, list[str]]:
-    """Repeats a row with the advised setting. Returns the table's entry, and what went wrong."""
-    advice = [ADVICE.search("\n".join(outcome.messages)) for outcome in diverged]
-    problems = [] if all(advice) else [f"a run diverged, and did not recommend {KEY}"]
-    factor = next((match[1] for match in advice if match), None)
-    if not factor:
-        return "no advice", problems
-    outcomes = [run(name, rate, floors, seed, "--set", f"{KEY}={factor}") for seed in SEEDS]
-    if any(outcome.has_diverged for outcome in outcomes):
-        problems.append(f"a run also diverged with {KEY}={factor}")
-    return f"{loss_text(outcomes)} (factor {factor})", problems
+    (report,) = live.train([live.Run([__file__, name, rate, seed], [machine])])
+    return report["loss"]
 
 
 def loss_alone(name: str, rate: float, steps: int) -> str:
@@ -124,16 +85,11 @@ def main() -> None:
     for name, rate in SETTINGS:
         alone = loss_alone(name, rate, STEPS)
         for floors in FLOORS_MS:
-            label = f"{name}, {rate}, {len(floors)} workers"
-            outcomes = [run(name, rate, floors, seed) for seed in SEEDS]
-            for seed, outcome in zip(SEEDS, outcomes):
-                print(f"{label}, seed {seed}: loss {outcome.loss:.3f}", *outcome.messages, sep="\n  ", flush=True)
-            with_advice = ""
-            if diverged := [outcome for outcome in outcomes if outcome.has_diverged]:
-                with_advice, found = follow_advice(name, rate, floors, diverged)
-                problems += [f"{label}: {problem}." for problem in found]
+            losses = [run(name, rate, floors, seed) for seed in SEEDS]
+            if not all(loss < DIVERGED_LOSS for loss in losses):
+                problems.append(f"{name}, {rate}, {len(floors)} workers: a run has diverged.")
             meanwhile = loss_alone(name, rate, round(STEPS / sum(floors[0] / floor for floor in floors)))
-            rows.append([f"{name}, {rate}", len(floors), alone, meanwhile, loss_text(outcomes), with_advice])
+            rows.append([f"{name}, {rate}", len(floors), alone, meanwhile, f"{statistics.mean(losses):.3f}"])
             print(*rows[-1], sep=" | ", flush=True)
     head = [
         "optimizer and learning rate",
@@ -141,7 +97,6 @@ def main() -> None:
         "alone, all steps",
         "alone, the first worker's share of the steps",
         "`elastic_bsp`",
-        f"again with the advised `{KEY}`",
     ]
     live.publish("docs/explanation/learning.md", "whole batches", live.table(head, rows))
     if problems:

@@ -141,6 +141,7 @@ Result<Training> training_of(const store::RunSpec& config, const launch::ConfigA
                     .make = evaluated_on(*test_data),
                     // A model that the user names also sets the size of the transfers.
                     .is_example = args.config.empty() && !sets(args, "model")};
+  training.run.has_staleness_guard = false;  // A comparison must show each policy's own result.
   if (validates) {
     training.make = evaluated_on(every_second_sample(**test_data, 0));
     training.make_validation = evaluated_on(every_second_sample(**test_data, 1));

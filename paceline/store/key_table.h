@@ -193,11 +193,12 @@ void each_key(C& config, const Visit& visit) {
         optimizer.lr_scale);
   visit(Key{"optimizer.momentum_scale",
             "`backdated` corrects sgd and adam for stale and partial updates, and lowers the "
-            "learning rate of stale ones at the end. `none` does neither."},
+            "learning rate of stale ones at the end. If they make sgd unstable, the run goes on "
+            "without stale gradients. `none` does nothing of this."},
         optimizer.momentum_scale);
   visit(Key{"optimizer.clip_spikes",
-            "The servers clip each gradient at this multiple of the usual norm, such as 1.5. That "
-            "keeps sgd stable with stale gradients, but gives rare samples less weight. 0: off.",
+            "The servers clip each gradient at this multiple of the usual norm, which gives rare "
+            "samples less weight. 0: off.",
             {0, 1e6}},
         optimizer.clip_spikes);
   visit(Key{"optimizer.schedule.name", "constant, step or cosine."}, optimizer.schedule.name);

@@ -678,6 +678,7 @@ parameter_server::CoordinatorOptions coordinator_options(const RunSpec& config) 
   options.lr_scale = config.optimizer.lr_scale;
   options.momentum_scale = config.optimizer.momentum_scale;
   options.clip_spikes = config.optimizer.clip_spikes;
+  options.has_staleness_guard = options.momentum_scale == optim::MomentumScale::Backdated;
   options.schedule = config.optimizer.schedule;
   options.evaluation.every_samples = config.train.eval_every_samples;
   options.evaluation.target_accuracy = config.train.target_accuracy;

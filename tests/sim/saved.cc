@@ -45,9 +45,9 @@ PACELINE_STRUCT(core::CheckpointOptions, every, every_samples)
 PACELINE_STRUCT(parameter_server::EvaluationOptions, enabled, every_samples, target_accuracy,
                 stop_at_target)
 PACELINE_STRUCT(parameter_server::CoordinatorOptions, workers, servers, seed, samples, stream_unit,
-                batch_size, optimizer, lr, lr_scale, momentum_scale, schedule, evaluation, timeouts,
-                quorum, code, data_partitions, checkpoints, compression, compression_rank,
-                takes_over)
+                batch_size, optimizer, lr, lr_scale, momentum_scale, has_staleness_guard, schedule,
+                evaluation, timeouts, quorum, code, data_partitions, checkpoints, compression,
+                compression_rank, takes_over)
 PACELINE_STRUCT(paceline::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
                 must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
 PACELINE_STRUCT(cluster::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,

@@ -10,6 +10,7 @@
 //   paceline-swarm --stalls --seeds 1-2000      freezes hosts under dssp and elastic_bsp
 //   paceline-swarm --partitions --seeds 1-2000  gives each host only some partitions of the data
 //   paceline-swarm --tables --seeds 1-2000      trains models with sparse tables
+//   paceline-swarm --unstable --seeds 1-2000    makes SGD unstable with stale gradients
 //   paceline-swarm --rough --seeds 1-20000      runs lockstep with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times heterogeneous hosts (lockstep/fleet.h)
 //   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
@@ -58,7 +59,7 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
                words[i] == "--fleets" || words[i] == "--long-fleets" || words[i] == "--reboots" ||
                words[i] == "--freezes" || words[i] == "--stalls" || words[i] == "--partitions" ||
-               words[i] == "--tables") {
+               words[i] == "--tables" || words[i] == "--unstable") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -155,6 +156,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--stalls") return {.ps = draw_stalls(seed)};
   if (arguments.kind == "--partitions") return {.ps = draw_partitioned(seed)};
   if (arguments.kind == "--tables") return {.ps = draw_tables(seed)};
+  if (arguments.kind == "--unstable") return {.ps = draw_unstable(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--long-fleets") return {.lockstep = lockstep::draw_long_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
@@ -227,7 +229,7 @@ int main(int argc, char** argv) {
     std::fprintf(stderr,
                  "usage: paceline-swarm "
                  "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--stalls|--rough|--fleets|"
-                 "--long-fleets|--partitions|--tables] "
+                 "--long-fleets|--partitions|--tables|--unstable] "
                  "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }

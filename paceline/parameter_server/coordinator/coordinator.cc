@@ -603,8 +603,7 @@ void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& 
   if (!checkpoint) return;
   if (const Status finite = core::check_finite(*checkpoint);
       !finite) {  // The earlier checkpoints stay.
-    return finish(
-        {ExitCode::Failed, cat(to_string(finite.error()), ". ", training_->norms().remedy())});
+    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
   }
   if (shutdown_) return shutdown_->save(std::move(*checkpoint));
   checkpointer_.write(core::Save::When::Running, std::move(*checkpoint));

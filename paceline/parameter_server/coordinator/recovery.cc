@@ -290,6 +290,7 @@ std::optional<RunState> Recovery::finish() {
       const std::string& policy = checkpoint->policy;
       restore(checkpoint->version, checkpoint->progress(),
               policy.empty() || policy == strategy_.policy().spec());
+      if (state_.policy) state_.policy->guard = {};  // New servers have no calm weights.
       out_.log(core::Level::Info,
                cat("it goes on after ", state_.ledger.applied_units(), " ", options_.unit()));
     } else {

@@ -4,6 +4,7 @@
 #include <optional>
 #include <span>
 #include <string>
+#include <utility>
 
 #include "paceline/parameter_server/coordinator/code_group.h"
 #include "paceline/parameter_server/coordinator/membership/partition_holders.h"
@@ -18,7 +19,7 @@ namespace paceline::parameter_server {
 // at run time, so the strategy learns it from the servers or from the first worker.
 //
 // Invariants: (1) a run with a code has the policy bsp; (2) once training has begun, only the
-// groups of partitioned data change.
+// groups of partitioned data change, and the StalenessGuard may replace the policy.
 class Strategy {
  public:
   // policy: not null. The code is made for the workers of the present machines.
@@ -30,6 +31,7 @@ class Strategy {
   const CodeGroup* group() const { return group_.get(); }  // Null without a code.
   bool is_spare(WorkerId worker) const { return group_ && !group_->has(worker); }
   void regroup(std::unique_ptr<CodeGroup> group);
+  void replace_policy(std::unique_ptr<sync::SyncPolicy> policy) { policy_ = std::move(policy); }
 
   // ---- partitioned data (ADR 32)
   // Each worker computes only some partitions of the data, and the run has a repetition code.

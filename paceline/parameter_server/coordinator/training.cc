@@ -38,6 +38,8 @@ Training::Training(Parts parts, RunState state)
       leases_({strategy_, roster_, *assignment_}, std::move(state.workers)),
       pushes_(std::move(state.pushes)),
       quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
+      guard_({options_, out_, roster_, ledger_, update_rule_, strategy_.policy(), metrics_.stats()},
+             state.policy.value_or(protocol::PolicyState{}).guard),
       last_ready_at_(out_.now()) {
   metrics_.stats().model.parameter_count = roster_.parameter_count();
   metrics_.stats().model.table_floats = roster_.parameter_count() - dense_count(roster_.tensors());
@@ -62,8 +64,11 @@ void Training::start(const std::optional<core::Stop>& stop) {
   }
   if (metrics_.stats().model.has_stopped_early) return stop_early();
   // The workers join by id, so the batches of the first superstep go out in that order.
-  for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
-    if (!roster_.is_ready(id)) continue;
+  std::vector<WorkerId> workers = roster_.ready_workers();
+  // A round may be full before all have joined, and a step in flight would then become stale.
+  if (guard_.is_synchronous())
+    std::ranges::stable_partition(workers, [&](WorkerId id) { return leases_[id].is_in_flight; });
+  for (const WorkerId id : workers) {
     links_.joined(id);
     enter_policy(id);
   }
@@ -89,6 +94,7 @@ void Training::feed(Event what) {
   }
   events_.clear();
   if (next_group_ && !ending_) regroup();
+  if (guard_.needs_policy() && !ending_) make_synchronous();
 }
 
 // The order matters. Updates come first, so that released workers start from the new version. Drops
@@ -111,6 +117,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
     if (!regrouping_ || !regrouping_->speeds().begin_probe(push, out_.now()))
       tell_cancelled(worker);
   }
+  if (guard_.is_returning() && pushes_.size() == 0) return_to_calm_weights(decide);
   if (has_updates && regrouping_) next_group_ = regrouping_->after_update();
   if (pushes_.size() == 0) ledger_.begin_superstep();  // Nobody owes a push, so this is a barrier.
   for (const WorkerId worker : decision.release) {
@@ -120,7 +127,8 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
       !evaluations_.is_full()) {
     ask_evaluation(decide, false);
   }
-  if (has_updates && checkpointer_.is_due(ledger_.applied_units()) && !checkpointer_.defer()) {
+  if (has_updates && !guard_.is_returning() && checkpointer_.is_due(ledger_.applied_units()) &&
+      !checkpointer_.defer()) {
     checkpointer_.begin(decide, version_, progress());
   }
   if (options_.recording.decisions) {
@@ -152,7 +160,7 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
     pushes.push_back(std::move(*push));
   }
   if (!strategy_.code()) leave_out_outliers(pushes, decide);
-  assignment_->hold_back(pushes);
+  if (!guard_.is_synchronous()) assignment_->hold_back(pushes);
   do {
     apply(std::move(pushes), decide);
     pushes = assignment_->take_complete();
@@ -165,22 +173,26 @@ void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) 
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
-  decide.updates.push_back(update_rule_.make(pushes, assignment_->weigh(pushes), norms_.limit()));
-  watch_norms(pushes);
+  decide.updates.push_back(
+      update_rule_.make(pushes, guard_.weigh(*assignment_, pushes), guard_.norms().limit()));
+  if (auto stop = guard_.watch(decide.updates.back(), version_ + 1, pushes)) end(std::move(*stop));
   compare_with_one_machine(decide.updates.back());
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
   quarantine_.settled(pushes);
 }
 
-void Training::watch_norms(std::span<const PendingPush> pushes) {
-  for (const PendingPush& push : pushes) {
-    if (!norms_.take(push)) continue;
-    core::raise_alert(metrics_.stats(), out_, core::AlertKind::Divergence, push.id.worker,
-                      cat("training seems to diverge after ", ledger_.applied_units(), " ",
-                          options_.unit(), ": the gradients are far larger than at the start"),
-                      norms_.remedy());
-  }
+void Training::return_to_calm_weights(protocol::Decide& decide) {
+  decide.updates.push_back(guard_.restore());
+  metrics_.set_progress(++version_, ledger_);
+}
+
+// The guard has drained all workers, so none is in the old policy any more.
+void Training::make_synchronous() {
+  const std::uint64_t superstep = strategy_.policy().superstep();
+  strategy_.replace_policy(guard_.make_policy(strategy_.policy()));
+  update_rule_.resume(0, version_);
+  feed(sync::Resumed{superstep});
 }
 
 void Training::compare_with_one_machine(const protocol::Update& update) {
@@ -284,7 +296,7 @@ void Training::regroup() {
 void Training::release(WorkerId id, protocol::Decide& decide) {
   WorkerLease& worker = leases_[id];
   const bool is_in_flight = std::exchange(worker.is_in_flight, false);
-  if (!is_in_flight && assignment_->must_wait(id)) return drain(id);
+  if (!is_in_flight && (guard_.holds_workers() || assignment_->must_wait(id))) return drain(id);
   if (!is_in_flight && assignment_->has_outdated_lease(id)) leases_.take_back(id);
   if (!leases_.supply(id) && !is_in_flight) return drain(id);
   slots_.apply(id, SlotEvent::Release, out_.now());
@@ -313,7 +325,7 @@ void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.mess
 
 protocol::RunProgress Training::progress() const {
   return ledger_.progress(
-      {.superstep = strategy_.policy().superstep(), .behind = update_rule_.mean_staleness()});
+      {strategy_.policy().superstep(), update_rule_.mean_staleness(), guard_.state()});
 }
 
 void Training::publish(protocol::Decide decide) {
@@ -409,7 +421,7 @@ void Training::note_empty(const PushId& push) {
   end({ExitCode::Failed,
        cat("the last ", empty_.count,
            " pushes had no gradient: ", metrics_.last_problem(empty_.first_worker),
-           norms_.has_grown() ? cat(". Training has diverged. ", norms_.remedy()) : "")});
+           guard_.norms().has_grown() ? ". Training has diverged. Lower the learning rate" : "")});
 }
 
 // ---- what the workers report ----
@@ -505,6 +517,7 @@ void Training::drain(WorkerId id) {
 }
 
 void Training::recall_drained() {
+  if (guard_.holds_workers()) return;
   for (WorkerId id{0}; id.value < slots_.size() && slots_.count(SlotState::Drained) > 0;
        ++id.value) {
     if (!ending_ && slots_[id] == SlotState::Drained && leases_.has_step_for(id)) enter_policy(id);

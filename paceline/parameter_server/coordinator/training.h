@@ -10,8 +10,8 @@
 #include "paceline/parameter_server/coordinator/checkpointer.h"
 #include "paceline/parameter_server/coordinator/compression_choice.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
-#include "paceline/parameter_server/coordinator/gradient_norms.h"
 #include "paceline/parameter_server/coordinator/groups/regrouping.h"
+#include "paceline/parameter_server/coordinator/guard/staleness_guard.h"
 #include "paceline/parameter_server/coordinator/link_estimates.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
@@ -91,7 +91,6 @@ class Training {
   const std::optional<core::Stop>& ending() const { return ending_; }  // null: training goes on
 
   Quarantine& quarantine() { return quarantine_; }
-  const GradientNorms& norms() const { return norms_; }
   const Ledger& ledger() const { return ledger_; }
   // Some worker has a step, or is about to ask for one.
   bool expects_push() const {
@@ -111,7 +110,8 @@ class Training {
   void carry_out(const sync::Event& event, const sync::Decision& decision);
   void apply(const sync::Apply& apply, protocol::Decide& decide);
   void apply(std::vector<PendingPush> pushes, protocol::Decide& decide);
-  void watch_norms(std::span<const PendingPush> pushes);
+  void return_to_calm_weights(protocol::Decide& decide);
+  void make_synchronous();
   void compare_with_one_machine(const protocol::Update& update);
   void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
   void note_contributions(const sync::Decision& decision);
@@ -157,7 +157,7 @@ class Training {
                                  strategy_.policy().is_asynchronous() && !strategy_.code()};
   Quarantine quarantine_;
   MainLoop main_loop_{options_, roster_, quarantine_};
-  GradientNorms norms_{options_, roster_, strategy_};
+  StalenessGuard guard_;
   StepDeadlines deadlines_;
   StepCosts costs_{metrics_.stats()};
   SplitAdvice split_advice_{roster_, strategy_, costs_, metrics_.stats()};

@@ -148,13 +148,13 @@ TEST_F(SpikeTest, TheServersClipOnlyIfSomebodyAsks) {
   EXPECT_EQ(push(kRareSample).norm, 5000);
 }
 
-TEST_F(SpikeTest, ARunThatDivergesUnderSgdRecommendsClipping) {
+TEST_F(SpikeTest, ARunWithoutTheGuardWarnsOnceIfItDiverges) {
   constexpr double kExplosion[] = {1, 1, 3, 30, 900, 2e4, 1e6};
   for (const std::string name : {"sgd", "adam"}) {
     options_.optimizer.name = name;
     push(kExplosion);
     ASSERT_THAT(stats().alerts, SizeIs(1));
-    EXPECT_EQ(stats().alerts[0].fix.find("clip_spikes") != std::string::npos, name == "sgd");
+    EXPECT_EQ(stats().alerts[0].fix, "Lower the learning rate");
   }
   std::vector<double> slow{1};
   while (slow.size() < 400) slow.push_back(1.03 * slow.back());

@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/push/model_trainer.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "paceline/base/finite.h"
@@ -67,6 +68,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   if (!result->is_finite) {
     result->is_finite = std::ranges::all_of(gradient, [](auto shard) { return is_finite(shard); });
   }
+  if (std::isfinite(result->loss)) reduction.loss = result->loss;
   if (*result->is_finite) return BatchResult{.loss = result->loss, .reduction = reduction};
   if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
   return invalid(cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),

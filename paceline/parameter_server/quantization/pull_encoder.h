@@ -36,6 +36,7 @@ class PullEncoder {
 
   // The worker may have lost its view, so it gets a whole one next.
   void forget(NodeId worker) { receivers_.erase(worker); }
+  void forget_all() { receivers_.clear(); }
   // The worker could not decode this view. Returns false if a whole view was sent after it.
   bool forget_undecodable(NodeId worker, std::uint64_t view);
 

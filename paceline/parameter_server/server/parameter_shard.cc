@@ -71,6 +71,8 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
                                                          Version version,
                                                          std::span<const HeldPush* const> pushes,
                                                          PushMerger& merger, bool will_be_sent) {
+  calm_.follow(update.calm, parameters_, dense_count_);
+  if (update.restores) return restore();
   std::vector<std::uint64_t> rows;
   if (update.weight == 0) return rows;
   std::vector<protocol::Hyperparameters> scheduled;
@@ -82,6 +84,7 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
   const MutablePayload copy = will_be_sent ? pool_->take(dense().size_bytes()) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
     const auto moved = std::span(parameters_).subspan(first, mean.size());
+    if (first >= dense_count_) calm_.keep_row(first, moved);
     optimizer_->move(first, moved, mean);
     if (first >= dense_count_) {
       rows.push_back(first);
@@ -93,6 +96,13 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
   if (!merged) return fail(merged.error());
   merger.end_update();
   return rows;
+}
+
+// The momentum holds the oscillation, so it begins anew.
+std::vector<std::uint64_t> ParameterShard::restore() {
+  optimizer_->clear_momentum();
+  snapshot_ = nullptr;
+  return calm_.restore(parameters_);
 }
 
 const Payload& ParameterShard::snapshot() {

@@ -6,6 +6,7 @@
 
 #include "paceline/optim/shard_optimizer.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/server/calm_copy.h"
 #include "paceline/parameter_server/server/script_buffers.h"
 
 namespace paceline::parameter_server {
@@ -49,11 +50,14 @@ class ParameterShard {
   Payload whole();            // Like a snapshot, but with the tables.
 
  private:
+  std::vector<std::uint64_t> restore();
+
   BufferPool* pool_;
   std::vector<float> parameters_;
   std::size_t dense_count_ = 0;
   std::optional<optim::ShardOptimizer> optimizer_;
   ScriptBuffers script_buffers_;
+  CalmCopy calm_;
   Payload snapshot_;  // Null once the parameters have moved.
 };
 

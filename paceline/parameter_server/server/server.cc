@@ -411,6 +411,7 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
     return false;
   }
   row_log_.add(version_, std::move(*moved_rows));
+  if (update.restores) pulls_.forget_all();  // A quantized difference would be too coarse.
   for (const PushId& push : update.pushes) forget(push);
   return true;
 }

@@ -20,6 +20,7 @@ from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.partitioned import BatchNormRefusal, ClassWeights, SharedLoss
+from paceline._step.watchers.pushed_loss import PushedLoss
 from paceline._step.watchers.server_fit import ServerFit
 from paceline._step.watchers.shared_rate import SharedRate
 from paceline._step.watchers.summed_losses import SummedLosses
@@ -64,11 +65,12 @@ class OpenPhase:
         else:
             self.watchers += [self.step_hooks, SummedLosses(setup, self.gradients, self.losses)]
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
+            self.watchers.append(PushedLoss(setup, backend, self.gradients))
         if setup.has_groups and not backend.replicates:
             self.watchers += [
                 BatchNormRefusal(setup, replica.model),
                 ClassWeights(setup, backend),
-                SharedLoss(setup, backend, self.gradients),
+                SharedLoss(backend, self.gradients),
             ]
         cursor.attach(setup, backend, replica)
 

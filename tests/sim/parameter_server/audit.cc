@@ -69,6 +69,7 @@ std::string Audit::see_coordinator(bool has_new_servers, Fallback fallback) {
   if (hosts_.is_forked()) return {};
   updates_.taken_over();
   newest_decision_ = 0;
+  has_policy_begun_ = false;
   fallback_ = fallback;
   if (!has_new_servers) return {};
   const core::Checkpoint* const model = fallback.model.get();
@@ -281,8 +282,11 @@ std::string Audit::see_decision(const std::string& text) {
   if (const auto* pushed = std::get_if<sync::Pushed>(&event)) wrong = updates_.told(pushed->push);
   const auto* left = std::get_if<sync::Left>(&event);
   if (left != nullptr && left->may_return) updates_.lost_a_worker();
-  if (wrong.empty() && sync_ && !std::holds_alternative<sync::Resumed>(event))
-    wrong = sync_->check(*line);
+  const bool is_resumed = std::holds_alternative<sync::Resumed>(event);
+  // The guard has replaced the policy. The UpdateChecker checks that no gradient is stale.
+  if (std::exchange(has_policy_begun_, true) && is_resumed && scenario_.run.has_staleness_guard)
+    sync_.reset();
+  if (wrong.empty() && sync_ && !is_resumed) wrong = sync_->check(*line);
   if (!wrong.empty() || !line->decision.reason.empty()) return wrong;
   return "invariant 1: a policy is told what makes no sense";
 }

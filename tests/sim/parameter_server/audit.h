@@ -99,6 +99,7 @@ class Audit {
   std::uint64_t newest_decision_ = 0;  // That the present coordinator has sent.
   std::optional<SyncChecker> sync_;
   BalanceChecker balance_;
+  bool has_policy_begun_ = false;  // Under the present coordinator.
   UpdateChecker updates_;
   std::map<PushId, Time> untold_;  // Dropped pushes whose workers do not know yet.
   // The in-flight steps of each Join, by worker and attempt.

@@ -142,12 +142,18 @@ class UpdateChecker {
     bool is_dropped = false;
     std::optional<double> unquantized_norm = {};  // Set for a quantized push.
   };
+  struct Calm {  // The servers' copy of the weights.
+    Version number = 0;
+    std::vector<float> parameters = {};
+    std::optional<Version> restored = {};  // The version that has got these weights again.
+  };
   struct Moment {  // The model had this state after a decision.
     Version version = 0;
     std::vector<float> parameters;
     std::vector<float> state;  // The optimizer's state.
     std::uint64_t samples = 0;
     std::size_t trail = 0;  // Index of its last sample in `trail_`.
+    Calm calm = {};
   };
   // The applied samples of all moments form a tree, because a run may go back and branch off.
   struct Applied {
@@ -173,6 +179,8 @@ class UpdateChecker {
   }
   void put(std::uint64_t begin, std::uint64_t count, SampleState state);
   std::string apply(const protocol::Update& update);
+  void restore();
+  bool is_round() const;
   Moment now() const;
   const Moment* find(const core::Checkpoint* checkpoint) const;
   void cut_shards();
@@ -214,6 +222,7 @@ class UpdateChecker {
   std::vector<std::uint64_t> cuts_;  // Shard s covers [cuts_[s], cuts_[s + 1]).
   std::vector<float> parameters_;
   std::vector<float> velocity_;
+  Calm calm_;
   std::unique_ptr<optim::Optimizer> adam_;
   Version version_ = 0;
   std::uint64_t samples_ = 0;  // samples applied

@@ -301,7 +301,12 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   if (!decides_.empty()) skipped_ = decides_.back().progress.samples_skipped;
   decides_.push_back(without_norms(decide));
   for (const protocol::Update& update : decide.updates) {
-    if (std::string wrong = apply(update); !wrong.empty()) return wrong;
+    if (update.calm != calm_.number) calm_ = {update.calm, parameters_, calm_.restored};
+    if (update.restores) {
+      restore();
+    } else if (std::string wrong = apply(update); !wrong.empty()) {
+      return wrong;
+    }
   }
   for (const protocol::Recipient& recipient : decide.recipients) {
     if (recipient.node.role != Role::Worker) continue;
@@ -321,8 +326,22 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   return {};
 }
 
+void UpdateChecker::restore() {
+  if (calm_.number > 0) parameters_ = calm_.parameters;
+  std::ranges::fill(velocity_, 0.0F);
+  versions_[++version_] = parameters_;
+  calm_.restored = version_;
+}
+
+// Whether the last decision has come after the return to the calm weights.
+bool UpdateChecker::is_round() const {
+  const protocol::Decide& decide = decides_.back();
+  return decide.progress.policy.guard.stage == protocol::GuardState::Stage::Synchronous &&
+         std::ranges::none_of(decide.updates, &protocol::Update::restores);
+}
+
 UpdateChecker::Moment UpdateChecker::now() const {
-  Moment now{version_, parameters_, velocity_, samples_, last_applied_};
+  Moment now{version_, parameters_, velocity_, samples_, last_applied_, calm_};
   if (!adam_) return now;
   const optim::OptimizerState state = adam_->state();
   now.state.clear();
@@ -386,6 +405,7 @@ std::string UpdateChecker::rolled_back(const core::Checkpoint* model,
     for (const auto& shard : model->shards) next = std::ranges::copy(shard.parameters(), next).out;
   }
   moments_.back().state = with_state->state;
+  moments_.back().calm = {};
   go_back_to(moments_.back());
   versions_ = {{version_, parameters_}};
   cut_shards();
@@ -435,6 +455,7 @@ void UpdateChecker::go_back_to(const Moment& then) {
   version_ = then.version;
   parameters_ = then.parameters;
   samples_ = then.samples;
+  calm_ = then.calm;
   versions_.erase(versions_.upper_bound(version_), versions_.end());
   if (adam_) {
     auto from = then.state.begin();
@@ -470,6 +491,8 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
       return cat("invariant 2: applied ", step.is_dropped ? "after it was dropped" : "twice", ": ",
                  to_string(push));
     }
+    if (is_round() && step.version != version_)
+      return cat("invariant 22: ", to_string(push), " is stale, and the run is synchronous");
     step.applied_in = version_ + 1;
     ++pushes_;
     if (code_) continue;
@@ -524,7 +547,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const bool is_known = !scenario_.policy.empty();  // A test may bring its own policy.
   const bool is_own_step = is_known && scenario_.script && !scenario_.policy.starts_with("bsp") &&
                            !scenario_.policy.starts_with("backup") &&
-                           !scenario_.policy.starts_with("k_sync");
+                           !scenario_.policy.starts_with("k_sync") && !is_round();
   if (is_own_step && update.pushes.size() > 1) return "invariant 2: two steps share an update";
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
@@ -746,6 +769,9 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
                head.version);
   }
   if (head.format.view == 0) return {};
+  const bool is_difference = head.format.base != 0 && head.format.base != head.format.view;
+  if (is_difference && head.version == calm_.restored)
+    return "invariant 22: the restored weights are sent as a quantized difference";
   return views_.served({cuts_[server], exact}, parts_of(server), head, values);
 }
 

@@ -90,15 +90,10 @@ class ClassWeights(Watcher):
 
 
 class SharedLoss(Watcher):
-    """Sends the step's loss with the gradient, and replaces it with the mean of all hosts."""
+    """Replaces the step's loss with the mean of all hosts, which `PushedLoss` has sent."""
 
-    def __init__(self, setup: Setup, backend: ServerBackend, gradients: GradientAverager) -> None:
-        self._setup, self._backend, self._gradients = setup, backend, gradients
-
-    def before_update(self, step: Step) -> None:
-        loss = self._gradients.loss
-        if step.window.assignment and (loss.is_known or self._setup.logs_whole_loss):
-            self._backend.share_loss(float(loss))
+    def __init__(self, backend: ServerBackend, gradients: GradientAverager) -> None:
+        self._backend, self._gradients = backend, gradients
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         if step.window.assignment and (mean := self._backend.mean_loss()) is not None:

@@ -1,4 +1,4 @@
-#include "paceline/parameter_server/coordinator/gradient_norms.h"
+#include "paceline/parameter_server/coordinator/guard/gradient_norms.h"
 
 #include <algorithm>
 #include <utility>
@@ -21,18 +21,7 @@ bool GradientNorms::take(const PendingPush& push) {
     const double bounded = count_ == 0 ? norm : std::min(norm, 2 * usual_);
     usual_ += (bounded - usual_) / std::min(++count_, kRemembered);
   }
-  return has_exploded && !std::exchange(has_diverged_, true);
-}
-
-// Adam's steps do not grow with the gradient, so clipping helps it little.
-std::string GradientNorms::remedy() const {
-  const auto& configs = roster_.optimizer_configs();
-  const bool is_sgd = !configs.empty() && configs.front().name == "sgd";
-  if (!is_sgd || options_.clip_spikes > 0 || strategy_.code() ||
-      !strategy_.policy().is_asynchronous())
-    return "Lower the learning rate";
-  return "Lower the learning rate, or add --set optimizer.clip_spikes=1.5, which keeps SGD stable "
-         "with stale gradients, but gives rare samples less weight";
+  return has_exploded;
 }
 
 }  // namespace paceline::parameter_server

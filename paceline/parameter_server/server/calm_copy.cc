@@ -1,0 +1,45 @@
+#include "paceline/parameter_server/server/calm_copy.h"
+
+#include <algorithm>
+
+#include "paceline/base/copy.h"
+
+namespace paceline::parameter_server {
+
+void CalmCopy::follow(Version calm, std::span<const float> shard, std::size_t dense_count) {
+  if (calm == calm_) return;
+  if (calm == 0) {
+    *this = {};
+    return;
+  }
+  calm_ = calm;
+  dense_.assign(shard.begin(), shard.begin() + static_cast<std::ptrdiff_t>(dense_count));
+  is_kept_.resize(shard.size() - dense_count);
+  for (const Row& row : rows_) is_kept_[row.place - dense_count] = false;
+  rows_.clear();
+  row_values_.clear();
+}
+
+void CalmCopy::keep_row(std::uint64_t place, std::span<const float> row) {
+  if (calm_ == 0 || is_kept_[place - dense_.size()]) return;
+  is_kept_[place - dense_.size()] = true;
+  rows_.push_back({place, row.size()});
+  row_values_.insert(row_values_.end(), row.begin(), row.end());
+}
+
+std::vector<std::uint64_t> CalmCopy::restore(std::span<float> shard) {
+  copy_to(dense_, shard.begin());
+  std::vector<std::uint64_t> places;
+  places.reserve(rows_.size());
+  std::span<const float> values = row_values_;
+  for (const Row& row : rows_) {
+    copy_to(values.first(row.size), shard.subspan(row.place).begin());
+    values = values.subspan(row.size);
+    places.push_back(row.place);
+  }
+  *this = {};
+  std::ranges::sort(places);
+  return places;
+}
+
+}  // namespace paceline::parameter_server
