@@ -177,6 +177,26 @@ def test_a_trainer_counts_the_tokens_and_clips_the_gradient_of_the_whole_batch(t
     assert error_of(weights, tmp_path) < 1e-4 and summary["differences"] == []
 
 
+SUMMING_TRAINER = """
+import torch
+from transformers import Trainer, TrainingArguments
+
+class Sums(torch.nn.Linear):
+    def forward(self, inputs, labels):
+        return {"loss": torch.nn.functional.cross_entropy(super().forward(inputs), labels, reduction="sum")}
+
+rows = [{"inputs": torch.ones(2), "labels": row % 2} for row in range(32)]
+Trainer(Sums(2, 2), TrainingArguments("out", report_to=[], use_cpu=True), train_dataset=rows).train()
+"""
+
+
+@pytest.mark.full
+def test_a_trainer_does_not_take_a_summed_loss_for_a_mean(tmp_path):
+    (tmp_path / "train.py").write_text(SUMMING_TRAINER)
+    done = run_script("train.py", options=["-n", 2, "--sync", "bsp"], cwd=tmp_path)
+    assert done.returncode == 4 and "a Trainer needs a mean" in done.stderr, done.stderr
+
+
 PRUNING = """
 import torch, paceline
 

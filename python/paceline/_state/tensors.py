@@ -448,7 +448,8 @@ class FlatModel:
                 raise InvalidArgument(
                     f"the buffer {name} has changed its shape from {list(shape)} to {list(buffer.shape)} "
                     "after the run has laid out the model",
-                    "call the model on one batch before the training, so that its buffers have their final shapes",
+                    "call the model on one batch before the training, with the same input on all machines, "
+                    "so that its buffers have their final shapes",
                 )
 
     def gradients(self) -> list[torch.Tensor | None]:

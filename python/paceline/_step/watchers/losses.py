@@ -91,7 +91,12 @@ class LossWeigher(Watcher):
     @property
     def has_given_weight(self) -> bool:
         """Whether the script or an adapter has said by which count this iteration's loss divides."""
-        return self._is_left_to_script or self._are_labels_counted
+        return self._is_left_to_script or (self._are_labels_counted and not self.has_assumed_weight)
+
+    @property
+    def has_assumed_weight(self) -> bool:
+        """Whether an adapter only assumes that the loss divides by its number of labels."""
+        return self._are_labels_counted and self._assumed_count is not None
 
     def leave_to_script(self) -> None:
         """The script has given this iteration its weight."""

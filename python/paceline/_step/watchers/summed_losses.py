@@ -89,6 +89,13 @@ class SummedLosses(Watcher):
         if not self._has_sums or self._weigher.has_given_weight:
             return
         terms = {self._classify(sizes, path) if sizes else _Term.OTHER for sizes, path in _terms(roots)}
+        if self._weigher.has_assumed_weight:  # A model may divide the sum by that number itself.
+            if _Term.SUM in terms:
+                raise InvalidArgument(
+                    f'the model\'s loss has reduction="sum", but under {advice.SERVER_OPTION} a Trainer needs a mean',
+                    f"take the mean, or leave out {advice.SERVER_OPTION}",
+                )
+            return
         if terms - {_Term.OTHER} and terms != {_Term.SUM}:
             raise InvalidArgument(
                 'the loss scales a term with reduction="sum", or adds other terms to it. '
