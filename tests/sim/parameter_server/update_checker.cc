@@ -492,7 +492,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
                  to_string(push));
     }
     if (is_round() && step.version != version_)
-      return cat("invariant 22: ", to_string(push), " is stale, and the run is synchronous");
+      return cat("invariant 23: ", to_string(push), " is stale, and the run is synchronous");
     step.applied_in = version_ + 1;
     ++pushes_;
     if (code_) continue;
@@ -771,7 +771,7 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
   if (head.format.view == 0) return {};
   const bool is_difference = head.format.base != 0 && head.format.base != head.format.view;
   if (is_difference && head.version == calm_.restored)
-    return "invariant 22: the restored weights are sent as a quantized difference";
+    return "invariant 23: the restored weights are sent as a quantized difference";
   return views_.served({cuts_[server], exact}, parts_of(server), head, values);
 }
 

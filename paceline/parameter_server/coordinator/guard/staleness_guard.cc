@@ -46,11 +46,9 @@ std::optional<core::Stop> StalenessGuard::watch(protocol::Update& update, Versio
                                                 std::span<const PendingPush> pushes) {
   if (is_active_ && state_.stage == Stage::Watching) follow(update, version, pushes);
   if (state_.stage != Stage::Synchronous) update.calm = state_.calm;
-  std::optional<WorkerId> exploded;
-  for (const PendingPush& push : pushes) {
-    if (norms_.take(push)) exploded = push.id.worker;
-  }
-  return exploded ? handle_explosion(update, *exploded) : std::nullopt;
+  // The parts of one unusual batch are all huge, and must not count as an explosion.
+  const PendingPush& largest = *std::ranges::max_element(pushes, {}, &PendingPush::norm);
+  return norms_.take(largest) ? handle_explosion(update, largest.id.worker) : std::nullopt;
 }
 
 // A beginning oscillation spoils the weights before it raises the loss. So the servers keep their
