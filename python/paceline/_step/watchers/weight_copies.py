@@ -64,7 +64,7 @@ def _calling_wrappers() -> list[object]:
 
 def _copied_parameter(holder: object, model: FlatModel) -> str | None:
     addresses = {weight.data_ptr() for weight in model.parameters}
-    held = [
+    copies = [
         tensor.detach()
         for tensor in tensors_in(getattr(holder, "__dict__", {}))
         if tensor.is_floating_point() and tensor.layout is torch.strided and tensor.data_ptr() not in addresses
@@ -74,7 +74,7 @@ def _copied_parameter(holder: object, model: FlatModel) -> str | None:
     own = {weight for group in groups for weight in group["params"]}
     for weight in sorted(filter(own.__contains__, model.parameters), key=torch.Tensor.numel, reverse=True):
         if (sample := _sample(weight)).any():
-            alike = [tensor for tensor in held if tensor.numel() == weight.numel()]
+            alike = [tensor for tensor in copies if tensor.numel() == weight.numel()]
             return model.name_of(weight) if _has_close(sample, alike) else None
     return None
 
