@@ -186,7 +186,8 @@ class Sums(torch.nn.Linear):
         return {"loss": torch.nn.functional.cross_entropy(super().forward(inputs), labels, reduction="sum")}
 
 rows = [{"inputs": torch.ones(2), "labels": row % 2} for row in range(32)]
-Trainer(Sums(2, 2), TrainingArguments("out", report_to=[], use_cpu=True), train_dataset=rows).train()
+arguments = TrainingArguments("out", gradient_accumulation_steps=2, report_to=[], use_cpu=True)
+Trainer(Sums(2, 2), arguments, train_dataset=rows).train()
 """
 
 

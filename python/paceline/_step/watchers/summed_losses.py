@@ -88,14 +88,14 @@ class SummedLosses(Watcher):
     def before_backward(self, roots: Sequence[Node | None]) -> None:
         if not self._has_sums or self._weigher.has_given_weight:
             return
-        terms = {self._classify(sizes, path) if sizes else _Term.OTHER for sizes, path in _terms(roots)}
         if self._weigher.has_assumed_weight:  # A model may divide the sum by that number itself.
-            if _Term.SUM in terms:
+            if any(sizes and self._is_undivided(path) for sizes, path in _terms(roots)):
                 raise InvalidArgument(
                     f'the model\'s loss has reduction="sum", but under {advice.SERVER_OPTION} a Trainer needs a mean',
                     f"take the mean, or leave out {advice.SERVER_OPTION}",
                 )
             return
+        terms = {self._classify(sizes, path) if sizes else _Term.OTHER for sizes, path in _terms(roots)}
         if terms - {_Term.OTHER} and terms != {_Term.SUM}:
             raise InvalidArgument(
                 'the loss scales a term with reduction="sum", or adds other terms to it. '
@@ -115,6 +115,11 @@ class SummedLosses(Watcher):
 
     def close(self) -> None:
         _thread.watch = None
+
+    def _is_undivided(self, path: _Path) -> bool:
+        """A Trainer divides each loss by the accumulation steps, and its Accelerator then divides by 1."""
+        by_trainer = collections.Counter([self._setup.division.accumulation, 1])
+        return path.is_linear and collections.Counter(path.divisors) <= by_trainer
 
     def _classify(self, sizes: set[int], path: _Path) -> _Term:
         accumulation, divisors = self._setup.division.accumulation, list(path.divisors)
