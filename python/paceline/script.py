@@ -188,10 +188,9 @@ def prepare(
         `weight`.
     depends_on_iteration_count
         False declares that your training depends on no count of iterations, such as `step += 1`, the index of
-        `enumerate` or the patience of early stopping. A count for printing does no harm. A worker may repeat or skip
-        iterations. Without the declaration the verdict is then at best `unchecked`, and a run with `--exact` waits for
-        late workers. Under `--sync`, a loop without the declaration gets a warning, and ends with its learning-rate
-        schedule. False also declares that you give any averaged weights to `register_average`.
+        `enumerate` or the patience of early stopping. A count for printing does no harm. The run may then repeat an
+        iteration. `--resume` and a policy with whole batches need the declaration.
+        False also declares that you give any averaged weights to `register_average`.
     after_refresh
         Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to
         clip them. Under `--sync` it may only read them.
@@ -281,7 +280,7 @@ def begin_own_loop(caller: advice.Caller, objects: tuple[object, ...], accumulat
             "paceline.prepare() was called before", "call it once before each training, with everything"
         )
     session.configure(**options)
-    advice.caller = caller
+    advice.caller, advice.entry_point = caller, "paceline.prepare()"
     hub.note_saves()
     _prepare_loop(objects, accumulation)
 
@@ -359,7 +358,9 @@ def _loaders_in(objects: tuple[object, ...]) -> list[Any]:
     ]
 
 
-def Optimizer(optimizer: OptimizerT, model: torch.nn.Module | None = None) -> OptimizerT:
+def Optimizer(
+    optimizer: OptimizerT, model: torch.nn.Module | None = None, *, depends_on_iteration_count: bool = True
+) -> OptimizerT:
     """Adds one optimizer and its model to the run.
 
     Use it instead of `prepare` if the script creates its optimizer inside another object. Call it for each optimizer.
@@ -371,6 +372,8 @@ def Optimizer(optimizer: OptimizerT, model: torch.nn.Module | None = None) -> Op
     model
         The model that it trains. Without it, workers match parameters by their order, and do not merge running
         statistics.
+    depends_on_iteration_count
+        As in `prepare`. False in the first call declares it for the whole loop.
 
     Returns
     -------
@@ -388,6 +391,9 @@ def Optimizer(optimizer: OptimizerT, model: torch.nn.Module | None = None) -> Op
     >>> optimizer = Optimizer(torch.optim.SGD(model.parameters(), lr=0.1), model)
     """
     if in_run():
+        advice.entry_point = "paceline.Optimizer()"
+        if not depends_on_iteration_count:
+            current().configure(depends_on_iteration_count=False)
         _prepare_loop((torch.nn.ParameterList(parameters_of(optimizer)) if model is None else model, optimizer), 1)
     else:
         _count_steps_of(optimizer)

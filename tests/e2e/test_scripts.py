@@ -130,7 +130,7 @@ def test_a_worker_that_is_told_to_leave_pushes_its_steps_first(tmp_path):
     # The worker may leave inside step(), after its push. Its script then does not note that batch.
     assert len(trained[1]) == len(set(trained[1])) >= 960 - 8, "no batch is trained again"
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert (summary["failures"], summary["steps"][0], summary["pushes"]["applied"]) == ([], 360, sum(summary["steps"]))
+    assert (summary["failures"], sum(summary["steps"]), summary["pushes"]["applied"]) == ([], 360, 360)
 
 
 COUNTING = """
@@ -433,7 +433,7 @@ import paceline
 
 torch.manual_seed(0)
 model = torch.nn.Linear(8, 2)
-optimizer = paceline.Optimizer(torch.optim.AdamW(model.parameters(), lr=0.05), model)
+optimizer = paceline.Optimizer(torch.optim.AdamW(model.parameters(), lr=0.05), model, depends_on_iteration_count=False)
 drawn = open(pathlib.Path(sys.argv[1]) / f"drawn-{paceline.rank()}", "w", buffering=1)
 while paceline.steps() < 400:
     inputs = torch.randn(64, 8)

@@ -19,6 +19,7 @@ SERVER_OPTION = "--code" if environment.settings and environment.settings.code e
 
 # Who has given the objects of the present training to the run. Transformers and Lightning both have a Trainer.
 caller: Caller = "script"
+entry_point = "paceline.prepare()"  # The call through which a script has given them.
 
 
 def choose(with_prepare: str, under_framework: str) -> str:
@@ -28,7 +29,7 @@ def choose(with_prepare: str, under_framework: str) -> str:
 def declaration() -> str:
     """Says how a script with its own loop declares that it depends on no count of iterations."""
     if caller == "script":
-        return "give paceline.prepare() depends_on_iteration_count=False"
+        return f"give {entry_point} depends_on_iteration_count=False"
     setup = "accelerator.prepare()" if caller == "Accelerate" else "Fabric's setup"
     return f"call paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False) after {setup}"
 
