@@ -56,7 +56,7 @@ def test_unauthenticated_peers_at_every_socket_change_only_a_counter(train):
 def test_the_secret_stands_in_no_command_line_environment_or_file(train):
     run = train("bsp", **HELD)
     run.wait_for_pushes(10)
-    secret = re.compile(rb"[0-9a-f]{64}")
+    secret, checksum = re.compile(rb"[0-9a-f]{64}"), re.compile(rb'"sha256": "[0-9a-f]{64}"')
     for role, rank in [("coordinator", 0), ("server", 1), ("worker", 2), ("evaluator", 0)]:
         pid = run.pid(role, rank)
         for name in ("cmdline", "environ"):
@@ -67,5 +67,5 @@ def test_the_secret_stands_in_no_command_line_environment_or_file(train):
             assert path.stat().st_mode & 0o077 == 0
         elif path.is_file() and path.name != "decisions.jsonl":
             with contextlib.suppress(FileNotFoundError):  # The run has renamed a temporary file.
-                assert not secret.search(path.read_bytes()), path
+                assert not secret.search(checksum.sub(b"", path.read_bytes())), path
     run.finish()

@@ -57,7 +57,7 @@ def check_resumed(folder, weights, epochs):
 
 @pytest.mark.parametrize(
     "options, variables",
-    [([], {}), pytest.param(["--sync", "bsp"], {"ACCELERATE": "1"}, marks=pytest.mark.full)],
+    [([], {}), pytest.param(["--sync", "bsp", "--split-batches", "on"], {"ACCELERATE": "1"}, marks=pytest.mark.full)],
     ids=["plain in lockstep", "Accelerate under a policy"],
 )
 def test_a_refused_resume_loses_nothing_and_the_printed_options_work(tmp_path, options, variables):
