@@ -185,8 +185,8 @@ class Sums(torch.nn.Linear):
     def forward(self, inputs, labels):
         return {"loss": torch.nn.functional.cross_entropy(super().forward(inputs), labels, reduction="sum")}
 
-rows = [{"inputs": torch.ones(2), "labels": row % 2} for row in range(32)]
-arguments = TrainingArguments("out", gradient_accumulation_steps=2, report_to=[], use_cpu=True)
+rows = [{"inputs": torch.ones(2), "labels": row % 2} for row in range(48)]
+arguments = TrainingArguments("out", gradient_accumulation_steps=3, report_to=[], use_cpu=True)
 Trainer(Sums(2, 2), arguments, train_dataset=rows).train()
 """
 

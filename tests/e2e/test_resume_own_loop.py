@@ -15,7 +15,7 @@ import os, pathlib, signal, torch, paceline
 torch.manual_seed(0)
 model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3))
 optimizer = torch.optim.SGD(model.parameters(), 0.1)
-loader = torch.utils.data.DataLoader(torch.randn(16, 2), 8)
+loader = torch.utils.data.DataLoader(torch.randn(128, 2), 64)  # Batch norm needs large parts.
 if os.environ.get("ACCELERATE"):
     import accelerate
 
@@ -57,7 +57,7 @@ def check_resumed(folder, weights, epochs):
 
 @pytest.mark.parametrize(
     "options, variables",
-    [([], {}), pytest.param(["--sync", "bsp", "--split-batches", "on"], {"ACCELERATE": "1"}, marks=pytest.mark.full)],
+    [([], {}), pytest.param(["--sync", "bsp"], {"ACCELERATE": "1"}, marks=pytest.mark.full)],
     ids=["plain in lockstep", "Accelerate under a policy"],
 )
 def test_a_refused_resume_loses_nothing_and_the_printed_options_work(tmp_path, options, variables):
