@@ -1,3 +1,4 @@
+#include "paceline/base/text.h"
 #include "tests/sim/parameter_server/script.h"
 #include "tests/sim/testing.h"
 
@@ -87,7 +88,7 @@ TEST(MainLoop, UnderBspAStepCountsWithoutTheOnlyOtherWorker) {
 }
 
 TEST(MainLoop, RecommendsWholeBatchesOnceIfSmallPartsAreExpensive) {
-  for (const auto& [fixed_share, count] : {std::pair{0.05, 0}, {0.4, 1}}) {
+  for (const auto& [fixed_share, count] : {std::pair{0.05, 0U}, {0.4, 1U}}) {
     TestScenario scenario = counting("dssp", {1, 1});
     scenario.script->fixed_share = fixed_share;
     const SimResult result = run(scenario, {.keep_log = true});
