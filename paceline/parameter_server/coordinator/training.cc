@@ -67,7 +67,8 @@ void Training::start(const std::optional<core::Stop>& stop) {
   std::vector<WorkerId> workers = roster_.ready_workers();
   // A round may be full before all have joined, and a step in flight would then become stale.
   if (guard_.is_synchronous())
-    std::stable_partition(workers.begin(), workers.end(), [&](WorkerId id) { return leases_[id].is_in_flight; });
+    std::stable_partition(workers.begin(), workers.end(),
+                          [&](WorkerId id) { return leases_[id].is_in_flight; });
   for (const WorkerId id : workers) {
     links_.joined(id);
     enter_policy(id);
