@@ -34,7 +34,7 @@ def begin(monkeypatch):
     "call, declaration",
     [
         (lambda objects: script.prepare(*objects), "give paceline.prepare() depends"),
-        (lambda objects: script.Optimizer(objects[1], objects[0]), "give paceline.prepare() depends"),
+        (lambda objects: script.Optimizer(objects[1], objects[0]), "give paceline.Optimizer() depends"),
         (lambda objects: script.begin_own_loop("Accelerate", objects), "=False) after accelerator.prepare()"),
     ],
 )
