@@ -395,7 +395,8 @@ def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path)
         os.kill(host, signal.SIGSTOP)
         try:
             new = subprocess.run(command, cwd=tmp_path, env=environment(AGE="new"), timeout=600)
-            os.kill(host, signal.SIGCONT)
+            with contextlib.suppress(ProcessLookupError):  # Its parent is not frozen, and may have ended it already.
+                os.kill(host, signal.SIGCONT)
             wait_for("the old run's end", lambda: old.poll() is not None)
         finally:
             old.kill()
