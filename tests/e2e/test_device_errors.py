@@ -16,7 +16,7 @@ model = torch.nn.Embedding(64, 1, _weight=torch.zeros(64, 1))
 # Each GPU rounds in its own way.
 model.base = torch.nn.Parameter(torch.ones(9) + 1e-4 * paceline.rank(), requires_grad=False)
 optimizer = torch.optim.SGD([model.weight], lr=8)
-paceline.prepare(model, optimizer, loader)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in paceline.epochs(3):
     for samples in loader:
         if eval(sys.argv[1]):
