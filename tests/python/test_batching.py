@@ -106,4 +106,5 @@ def test_a_lack_of_memory_is_told_from_other_errors():
     wrapped = ValueError()
     wrapped.__cause__ = torch.OutOfMemoryError()
     assert all(map(is_out_of_memory, [allocator.value, MemoryError(), wrapped]))
+    assert is_out_of_memory(RuntimeError("cuDNN error: CUDNN_STATUS_INTERNAL_ERROR_DEVICE_ALLOCATION_FAILED"))
     assert not is_out_of_memory(RuntimeError("an illegal memory access was encountered"))

@@ -285,6 +285,15 @@ def test_hosts_install_by_name_only_if_the_settings_name_no_index(tmp_path, pip,
     assert ("ours.py" in own.private) == has_index
 
 
+def test_only_the_libraries_that_pytorch_brings_are_left_out(tmp_path, pip, monkeypatch):
+    names = ["nvidia_cudnn_cu12", "nvidia_cuda_runtime", "nvidia_cutlass_dsl", "nvidia_cudnn_frontend"]
+    for name in names:
+        wheel(tmp_path, name, "1")
+    pip(*names)
+    monkeypatch.setattr("paceline._launch.ssh.indexes.configured", list)
+    assert sorted(packages.Packages().pins) == ["index nvidia-cudnn-frontend==1", "index nvidia-cutlass-dsl==1"]
+
+
 def test_gpus_of_other_users_are_left_out(host):
     def choose(*pids, **settings):
         processes = "".join(f"GPU-{gpu}, {pid}, 900\n" for gpu, pid in enumerate(pids))

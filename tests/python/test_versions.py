@@ -52,4 +52,5 @@ def test_a_newer_pytorch_gets_a_note_and_no_doubt(monkeypatch, version, effects)
 
 def test_the_extras_have_the_same_bounds():
     project = (pathlib.Path(__file__).parents[2] / "pyproject.toml").read_text()
-    assert all(f'"{versions.requirement(package)}"' in project for package in ("torch", "transformers", "lightning"))
+    for package in versions.SUPPORTED.keys() - {"pytorch_lightning"}:
+        assert f'"{versions.requirement(package)}"' in project

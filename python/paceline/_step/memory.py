@@ -18,7 +18,14 @@ from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
 
 # PyTorch raises a plain RuntimeError with these words: on the CPU, on Apple's GPUs, and from CUDA's libraries.
-_SIGNS = ("can't allocate memory", "not enough memory", "out of memory", "std::bad_alloc", "_ALLOC_FAILED")
+_SIGNS = (
+    "can't allocate memory",
+    "not enough memory",
+    "out of memory",
+    "std::bad_alloc",
+    "_ALLOC_FAILED",
+    "_ALLOCATION_FAILED",
+)
 
 
 def training_bytes(model: FlatModel, optimizers: Sequence[torch.optim.Optimizer]) -> int:

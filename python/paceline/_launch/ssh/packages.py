@@ -27,7 +27,9 @@ Files = dict[str, Path | bytes]  # The content of a folder for PYTHONPATH, by re
 _TORCH = {"torch", "torchvision", "torchaudio", "torchcodec", "torchao", "xformers"}
 # The host's build of PyTorch brings its own choice of these packages.
 _GPU_LIBRARY = re.compile(
-    r"nvidia-(cu|nv|nccl).*|cuda-(toolkit|bindings)|(pytorch-)?triton(-rocm|-xpu)?|rocm(-sdk.*)?"
+    r"nvidia-(cublas|cuda-(cupti|nvrtc|runtime)|cudnn|cufft|cufile|curand|cusolver|cusparse(lt)?"
+    r"|nccl|nvjitlink|nvshmem|nvtx)(-cu\d+)?"
+    r"|cuda-(toolkit|bindings)|(pytorch-)?triton(-rocm|-xpu)?|rocm(-sdk.*)?"
 )
 # Without a network, `datasets` reads only its own cache.
 HF_VARIABLES = {"hub": "HF_HUB_CACHE", "datasets": "HF_DATASETS_CACHE"}
