@@ -2,48 +2,21 @@
 
 #include <algorithm>
 #include <ctime>
-#include <fstream>
-#include <optional>
 
 #include <sys/random.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "paceline/os/control_groups.h"
+
 namespace paceline::os {
 namespace {
 
-// Returns the number behind the word `name`, or the file's first word if the name is empty.
-std::optional<std::uint64_t> number_in(const std::string& path, std::string_view name = {}) {
-  std::ifstream file(path);
-  for (std::string word; word != name && file >> word;) {
-  }
-  std::uint64_t value = 0;
-  return file >> value ? std::optional(value) : std::nullopt;
-}
-
-// The files of a control group have these names. Page cache does not count as used.
-struct GroupFiles {
-  const char* mount;
-  const char* limit;
-  const char* used;  // A key of memory.stat.
-};
-constexpr GroupFiles kVersion1{"/sys/fs/cgroup/memory", "/memory.limit_in_bytes", "total_rss"};
-constexpr GroupFiles kVersion2{"/sys/fs/cgroup", "/memory.max", "anon"};
-
-// The limits of all groups above count too. In a container only the topmost folder may exist.
-void apply_limits(const std::string& root, const GroupFiles& files, std::string group,
-                  Memory& ram) {
-  while (true) {
-    const std::string folder = root + files.mount + group;
-    if (const auto limit = number_in(folder + files.limit)) {
-      const std::uint64_t used = number_in(folder + "/memory.stat", files.used).value_or(0);
-      ram.free = std::min(ram.free, *limit - std::min(used, *limit));
-      ram.total = std::min(ram.total, *limit);
-    }
-    const std::size_t slash = group.rfind('/');
-    if (slash == std::string::npos) return;
-    group.resize(slash);
-  }
+// The kernel can drop the page cache, so it does not count as used. It cannot drop shared memory.
+std::uint64_t used_memory(const std::string& group) {
+  const auto bytes = [&](const char* key) { return number_in(group + "/memory.stat", key); };
+  if (const auto version1 = bytes("total_rss")) return *version1 + bytes("total_shmem").value_or(0);
+  return bytes("anon").value_or(0) + bytes("shmem").value_or(0);
 }
 
 }  // namespace
@@ -58,15 +31,22 @@ Memory memory(const std::string& root) {
     return 1024 * number_in(root + "/proc/meminfo", name).value_or(0);
   };
   Memory found{bytes("MemAvailable:"), bytes("MemTotal:")};
-  std::ifstream groups(root + "/proc/self/cgroup");
-  for (std::string line; std::getline(groups, line);) {  // A line is "4:memory:/a/b" or "0::/a/b".
-    const std::size_t path = line.find(":/");
-    if (path == std::string::npos) continue;
-    const std::string_view kind = std::string_view(line).substr(0, path);
-    if (kind == "0:") apply_limits(root, kVersion2, line.substr(path + 1), found);
-    if (kind.ends_with("memory")) apply_limits(root, kVersion1, line.substr(path + 1), found);
+  if (found.total == 0) return found;
+  std::uint64_t swap = bytes("SwapTotal:");
+  std::uint64_t with_swap = found.total + swap;
+  for (const std::string& group : control_groups(root, "memory")) {
+    for (const char* const name : {"/memory.max", "/memory.limit_in_bytes"}) {
+      const auto limit = number_in(group + name);
+      if (!limit) continue;
+      found.free = std::min(found.free, *limit - std::min(used_memory(group), *limit));
+      found.total = std::min(found.total, *limit);
+    }
+    // Version 2 limits the swap, and version 1 the sum of memory and swap.
+    swap = std::min(swap, number_in(group + "/memory.swap.max").value_or(swap));
+    with_swap =
+        std::min(with_swap, number_in(group + "/memory.memsw.limit_in_bytes").value_or(with_swap));
   }
-  if (found.total > 0) found.total += bytes("SwapTotal:");
+  found.total = std::min(found.total + swap, with_swap);
   return found;
 }
 

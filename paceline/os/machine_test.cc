@@ -25,11 +25,19 @@ TEST(Machine, TheTightestControlGroupLimitsTheMemory) {
   put("/sys/fs/cgroup/job/memory.stat", "anon 2000\nfile 7000\n");
   EXPECT_EQ(memory(root).free, 7000U);
   EXPECT_EQ(memory(root).total, 9000U + 1024);
+  put("/sys/fs/cgroup/job/memory.stat", "anon 2000\nfile 7000\nshmem 500\n");
+  put("/sys/fs/cgroup/job/step/memory.swap.max", "0\n");
+  EXPECT_EQ(memory(root).free, 6500U);
+  EXPECT_EQ(memory(root).total, 9000U);
 
   put("/proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/hidden\n");
   put("/sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n");
   put("/sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 1000\n");
   EXPECT_EQ(memory(root).free, 3000U);
+  put("/sys/fs/cgroup/memory/memory.stat", "shmem 1\ntotal_rss 1000\ntotal_shmem 500\n");
+  put("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes", "4100\n");
+  EXPECT_EQ(memory(root).free, 2500U);
+  EXPECT_EQ(memory(root).total, 4100U);
   std::filesystem::remove_all(root);
 }
 
