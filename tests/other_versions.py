@@ -61,19 +61,20 @@ def create_environment(folder, *packages):
     subprocess.run([conda, "create", "-qy", "-p", folder, "-c", "conda-forge", *packages], check=True)
 
 
-def check_weights(script, programs, pytorch, folder):
+def check_weights(script, programs, pytorch, folder, exchange="auto"):
     """Checks that two workers share the script's steps, and save the weights of one machine.
 
     `programs` is an environment's `bin`.
     """
     (folder / "train.py").write_text(f"{script}assert torch.__version__.startswith('{pytorch}.')")
     subprocess.run([programs / "python", "train.py", "alone"], cwd=folder, check=True)
-    options = ["-np", 2, *FORCE_SHARING, "--step-floor-ms", "150,250"]
+    options = ["-np", 2, *FORCE_SHARING, "--step-floor-ms", "150,250", "--exchange", exchange]
     done = run_script(
         "train.py", "shared", options=options, cwd=folder, PATH=f"{programs}:{os.environ['PATH']}", PYTHONPATH=""
     )
     assert done.returncode == 0, done.stderr
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
     assert summary["exact"] and all(summary["steps"]) and "not tested" not in done.stderr, done.stderr
+    assert (summary["collective_exchanges"] > 0) == (exchange == "collective"), done.stderr
     shared, alone = (safetensors.torch.load_file(folder / side / "model.safetensors") for side in ("shared", "alone"))
     torch.testing.assert_close(shared, alone)

@@ -13,6 +13,7 @@ namespace {
 
 constexpr std::string_view kPrefix = "PACELINE_";
 // A worker's shell script has PACELINE_WORKER, and may call `paceline status`.
+// PACELINE_CLUSTER has no effect, but a job that sets it must not fail.
 constexpr std::array<std::string_view, 11> kKnown{
     kInvitationVariable,        kJoinVariable,
     kOwnerKeyVariable,          "PACELINE_DASHBOARD_HOSTS",

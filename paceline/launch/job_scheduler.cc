@@ -166,8 +166,6 @@ std::string job_of_scheduler() {
 }
 
 void hide_job_scheduler(const JobScheduler& scheduler) {
-  if (!scheduler.name.empty())
-    setenv("PACELINE_CLUSTER", cat(scheduler.name, " ", scheduler.job).c_str(), 1);
   if (scheduler.locals > 1) list_gpus();
   const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
   if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);

@@ -17,7 +17,7 @@ namespace paceline::protocol {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ScriptPhase, training, growth, first_step, step, epoch, lingers)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Auditing, is_possible, can_add_dry_runs, may_count,
                                    has_sub_batches, has_private_samples)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Placement, cluster, machine, backend, device)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Placement, machine, backend, device)
 
 }  // namespace paceline::protocol
 

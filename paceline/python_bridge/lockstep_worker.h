@@ -37,7 +37,7 @@ class LockstepWorker {
   LockstepWorker(const LockstepWorker&) = delete;
   LockstepWorker& operator=(const LockstepWorker&) = delete;
 
-  // Whether a machine that joins later may take part in a group, without being in a cluster.
+  // Whether a machine that joins later may take part in a group.
   bool may_spread() const {
     return process_.job().is_open && process_.config().sync.exchange == core::Transport::Collective;
   }

@@ -4,6 +4,8 @@
 
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
+#include "paceline/os/interfaces.h"
+#include "paceline/runtime/requests.h"
 
 namespace paceline::runtime {
 namespace {
@@ -34,6 +36,7 @@ std::string settings_of(const cluster::Spawn& spawn, const store::RunSpec& spec,
       {"run_id", spec.run.id},
       {"folder", store::absolute_path(folder.path)},
       {"link", folder.link.string()},
+      {"host", programs.host},
       {"status", programs.status_file}};
   return worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
 }
@@ -46,6 +49,13 @@ std::string builtin_worker(const store::RunSpec& spec, const Programs& programs)
 }
 
 }  // namespace
+
+std::string advertised_host(const cluster::ClusterMap& map, HostId self) {
+  const cluster::Host* const own = map.find(self);
+  if (own != nullptr && !own->offer.address.empty()) return ip_of(own->offer.address);
+  const std::vector<std::string> hosts = os::own_hosts();
+  return hosts.empty() ? "" : hosts.front();
+}
 
 os::ProcessSpec command_of(const cluster::Spawn& spawn, const store::RunSpec& spec,
                            const store::RunFolder& folder, const Programs& programs) {

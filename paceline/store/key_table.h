@@ -240,7 +240,7 @@ void each_key(C& config, const Visit& visit) {
         sync.exact);
   visit(Key{"sync.exchange",
             "Lockstep: the route of exact gradients. `collective`: NCCL or Gloo, without "
-            "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},
+            "encryption. `tls`: Paceline's own links. `auto`: NCCL within a machine, else TLS."},
         sync.exchange);
   visit(Key{"code.scheme",
             "Gradient code: `none`, or one of `paceline list codes`. A code runs on the parameter "

@@ -3,7 +3,6 @@
 #include <algorithm>
 
 #include "paceline/monitoring/report/summary.h"
-#include "paceline/os/interfaces.h"
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/lockstep_worker.h"
@@ -469,13 +468,11 @@ void bind_collectives(LockstepClass& type) {
           kNoGil)
       .def(
           "group_store",
-          [](LockstepWorker& self, std::uint64_t id, std::uint32_t port) {
-            constexpr std::size_t kMaxHosts = 16;
-            protocol::GroupStore store{id, os::own_hosts(), port};
-            store.hosts.resize(std::min(store.hosts.size(), kMaxHosts));
+          [](LockstepWorker& self, std::uint64_t id, const std::string& host, std::uint32_t port) {
+            const protocol::GroupStore store{id, {host}, port};
             self.use([&](Worker& worker) { worker.link().send(store); });
           },
-          "id"_a, "port"_a, kNoGil)
+          "id"_a, "host"_a, "port"_a, kNoGil)
       .def(
           "group_formed",
           [](LockstepWorker& self, std::uint64_t id) {

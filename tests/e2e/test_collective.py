@@ -1,9 +1,10 @@
 """Exact gradients travel through Gloo, and no fault inside an all-reduce changes a weight."""
 
+import json
 import runpy
 
 import pytest
-from conftest import FORCE_SHARING, NO_TAKEOVER
+from conftest import BIN, DEADLINE, FORCE_SHARING, NO_TAKEOVER
 from test_split_batches import run
 
 # The gradient has two buckets and several all-reduces. Each fault waits until a group has committed two steps since
@@ -111,3 +112,36 @@ def test_each_gradient_travels_in_the_type_of_its_weights(tmp_path, route):
     assert summary["exact"] and not summary["failures"] and min(summary["steps"]) > 3
     assert (summary["collective_exchanges"] > 3) == (route == "collective")
     assert summary["bytes"]["pulled"] < 2 * 8 * 40_000 * 10.2
+
+
+# Each worker lists the ports on which it listens.
+PORTS = """
+import os, torch, paceline
+
+model = torch.nn.Linear(1, 1)
+optimizer, loader = torch.optim.SGD(model.parameters()), torch.utils.data.DataLoader(torch.ones(80, 1), 4)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+for batch in loader:
+    optimizer.zero_grad()
+    model(batch).mean().backward()
+    optimizer.step()
+    os.system(f"ss -Htlnp | grep pid={os.getpid()}, >> listeners")
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("hosts", [2], indirect=True)
+@pytest.mark.parametrize("exchange", ["auto", "collective"])
+def test_the_scripts_of_a_job_listen_only_on_request_and_on_one_address(tmp_path, hosts, exchange):
+    (tmp_path / "train.py").write_text(PORTS)
+    options = ["--exchange", exchange, *FORCE_SHARING, "--step-floor-ms", "150", "--split-batches", "on"]
+    job = {"OMPI_COMM_WORLD_SIZE": "2", "PACELINE_JOIN": f"{hosts.address(0)}:7077/{'5' * 32}"}
+    command = [BIN / "paceline", "run", *options, tmp_path / "train.py"]
+    tasks = [hosts.start(i, tmp_path / str(i), *command, OMPI_COMM_WORLD_RANK=str(i), **job) for i in (0, 1)]
+    assert [task.wait(DEADLINE) for task in tasks] == [0, 0], (tmp_path / "0/err").read_text()
+    summary = json.loads((tmp_path / "0/runs/latest/summary.json").read_text())
+    assert all(summary["steps"]) and (summary["collective_exchanges"] > 0) == (exchange == "collective")
+    for i in (0, 1):
+        lines = (tmp_path / f"{i}/listeners").read_text().splitlines()
+        addresses = {line.split()[3].rpartition(":")[0] for line in lines}
+        assert addresses == ({hosts.address(i)} if exchange == "collective" else set())

@@ -115,7 +115,7 @@ def check(done, workers):
 @pytest.mark.full
 def test_open_mpi(tmp_path):
     done = subprocess.run(
-        ["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3, "--trust=owner")],
+        ["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3", *paceline(tmp_path, 3)],
         cwd=tmp_path,
         env=environment(),
         capture_output=True,

@@ -27,6 +27,8 @@ def programs():
     return folder / "bin"
 
 
-@pytest.mark.parametrize("script", [TRANSFORMERS, LIGHTNING], ids=["transformers", "lightning"])
-def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_path, script):
-    check_weights(script, programs, SUPPORTED["torch"][0], tmp_path)
+@pytest.mark.parametrize(
+    "script, exchange", [(TRANSFORMERS, "auto"), (LIGHTNING, "collective")], ids=["transformers", "lightning"]
+)
+def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_path, script, exchange):
+    check_weights(script, programs, SUPPORTED["torch"][0], tmp_path, exchange)

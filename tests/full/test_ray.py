@@ -86,7 +86,6 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
         return len({mark.name.split("-")[1] for mark in tmp_path.glob("*-*") if mark.stat().st_size > 3}) == count
 
     wait_for("three workers", lambda: have_trained(3))
-    wait_for("Gloo", lambda: any("over Gloo" in path.read_text() for path in project.glob("runs/*/*/stderr")))
     cluster.remove_node(nodes[next(tmp_path.glob("True-*")).name.split("-")[1]], allow_graceful=False)
     cluster.add_node(num_cpus=1)
     wait_for("another worker", lambda: have_trained(4))
@@ -94,7 +93,7 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     output, errors = run.communicate(timeout=DEADLINE)
     assert run.returncode == 0, errors
     summary = json.loads((project / "runs/latest/summary.json").read_text())
-    assert summary["collective_exchanges"] > 0, errors
+    assert summary["collective_exchanges"] == 0, "Gloo is not encrypted"
     assert f"{(project / 'runs/latest').resolve()}/checkpoints/final.safetensors" in errors
     assert "    paceline join" not in errors and "dashboard: " not in errors
     assert (project / "train.py").stat().st_mtime_ns == written, "only new files come back"

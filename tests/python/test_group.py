@@ -98,8 +98,8 @@ def test_a_group_that_connects_in_its_constructor_has_a_deadline(monkeypatch, va
     "options, interface",
     [
         ({}, "lo"),
-        ({"NCCL_SOCKET_IFNAME": "ib0"}, "ib0"),
-        ({"PACELINE_CLUSTER": "job"}, None),
+        ({"NCCL_SOCKET_IFNAME": "ib0"}, "lo"),
+        ({"NCCL_SOCKET_IFNAME": "ib0", "may_spread": True}, "ib0"),
         ({"may_spread": True}, None),
     ],
 )
@@ -108,3 +108,9 @@ def test_a_local_group_leaves_the_network_to_later_machines(monkeypatch, options
     wait_for("the proof", lambda: group.backend)
     group.close()
     assert os.environ.get("NCCL_SOCKET_IFNAME") == interface
+
+
+def test_a_store_for_other_machines_refuses_loopback():
+    invitation, problems = Invitation(1, 0, 2, "Gloo", False), queue.Queue()
+    Group(invitation, torch.device("cpu"), lambda: invitation, print, print, problems.put, "localhost")
+    assert "--advertise" in problems.get(timeout=DEADLINE)

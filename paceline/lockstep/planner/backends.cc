@@ -13,14 +13,11 @@ std::string Backends::of(const std::vector<WorkerId>& members) const {
   std::set<std::string_view> devices;
   for (const WorkerId worker : members) {
     const protocol::Placement& own = placements.at(worker);
-    is_on_loopback &= own.machine == first.machine && own.cluster.empty();
+    is_on_loopback &= own.machine == first.machine;
     if (!own.backend.empty() && own.backend == first.backend) devices.insert(own.device);
   }
-  const bool is_one_job = std::ranges::all_of(placements, [&](const auto& entry) {
-    return !first.cluster.empty() && entry.second.cluster == first.cluster;
-  });
   const bool has_own_devices = devices.size() == members.size();
-  if (!is_asked_for && !is_one_job && !(is_on_loopback && has_own_devices)) return "";
+  if (!is_asked_for && !(is_on_loopback && has_own_devices)) return "";
   return has_own_devices ? first.backend : "Gloo";
 }
 

@@ -10,8 +10,8 @@ namespace paceline::lockstep {
 
 // Decides which workers may all-reduce through torch.distributed, which has no encryption.
 //
-// Invariant: unless the user asks for it, no group listens on the network beside a machine from
-// outside the job. The groups of a job may do so, and all others listen on loopback.
+// Invariant: unless the user asks for it, a group has only the GPUs of one machine, and so it
+// listens only on loopback.
 struct Backends {
   std::map<WorkerId, protocol::Placement> placements = {};  // Of all workers, or empty for TLS.
   bool is_asked_for = false;

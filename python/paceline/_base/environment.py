@@ -54,6 +54,7 @@ class Settings:
     run_id: str = ""  # Identifier that outlasts a resume and a change of leader.
     folder: str = ""
     link: str = ""  # Path that leads to the folder even after a move.
+    host: str = ""  # IP address or name that the run advertises for this machine.
     status: str = ""  # File with the run's status on this machine.
     is_main: bool | None = None  # Whether the worker was the main one when it started. None leaves that to rank 0.
 

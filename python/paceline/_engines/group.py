@@ -8,6 +8,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import datetime
+import ipaddress
 import os
 import pathlib
 import socket
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 import torch
 
 from paceline import _compat
+from paceline._base import versions
 
 if TYPE_CHECKING:
     from torch._C._distributed_c10d import Store, Work
@@ -56,7 +58,6 @@ class Invitation(NamedTuple):
 class Placement(NamedTuple):
     """The fields of `protocol::Placement`."""
 
-    cluster: str
     machine: str
     backend: str = ""
     device: str = ""
@@ -66,7 +67,7 @@ class Placement(NamedTuple):
         machine = socket.gethostname()
         with contextlib.suppress(OSError):  # Machines that come from one image may have the same name.
             machine = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text() + os.readlink("/proc/self/ns/net")
-        place, device = cls(os.environ.get("PACELINE_CLUSTER", ""), machine), devices[0]
+        place, device = cls(machine), devices[0]
         if len(devices) > 1 or device.type not in _BACKENDS or not _is_built(_BACKENDS[device.type]):
             return place
         uuid = getattr(getattr(torch, device.type).get_device_properties(device), "uuid", "")
@@ -108,16 +109,16 @@ def _configure_nccl(own: Invitation) -> None:
     os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
     # NCCL chooses its interface once for the whole process. So it gets loopback only if no later group can have
     # another machine.
-    if own.is_local and not own.may_spread and not os.environ.get("PACELINE_CLUSTER"):
-        os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")
+    if own.is_local and not own.may_spread:
+        os.environ["NCCL_SOCKET_IFNAME"] = "lo"
 
 
 class Group:
     """One thread forms the group, and tests it with a small all-reduce. Another one aborts and frees it after `close`.
 
-    `invitation` returns the newest invitation. The three callbacks tell the run the store's port, that the group is
-    proven, or a problem. `backend` is None until the group is proven. Its user sets `has_outcome`, which says whether
-    the open exchange is over.
+    `invitation` returns the newest invitation. The three callbacks tell the run the store's address, that the group is
+    proven, or a problem. `host` is this machine's address in the run. `backend` is None until the group is proven. Its
+    user sets `has_outcome`, which says whether the open exchange is over.
     """
 
     def __init__(
@@ -125,15 +126,17 @@ class Group:
         first: Invitation,
         device: torch.device,
         invitation: Callable[[], Invitation],
-        on_store: Callable[[int], object],
+        on_store: Callable[[str, int], object],
         on_formed: Callable[[], object],
         on_failed: Callable[[str], object],
+        host: str = _LOOPBACK,
     ):
         self.device = device
         self.backend: Communicator | None = None
         self.calls: list[Work] = []  # All-reduces that have not ended.
         self.has_outcome: Callable[[], bool] = lambda: False
         self._own, self._invitation = first, invitation
+        self._host = _LOOPBACK if first.is_local else host
         self._on_store, self._on_formed, self._on_failed = on_store, on_formed, on_failed
         self._formed: Communicator | None = None
         self._closed = threading.Event()
@@ -214,8 +217,6 @@ class Group:
         store, address = self._open_store() if own.rank == 0 else self._dial_store()
         store.add("members", 1)
         self._await(lambda: store.add("members", 0) == own.size)
-        if not own.is_local and address == _LOOPBACK and store.check(["address"]):
-            address = store.get("address").decode()
         if own.backend == "Gloo":
             is_named = "GLOO_SOCKET_IFNAME" in os.environ and not own.is_local
             self._formed = _compat.gloo_group(store, own.rank, own.size, None if is_named else address, _TIMEOUT)
@@ -233,22 +234,26 @@ class Group:
             self._on_formed()
 
     def _open_store(self) -> tuple[Store, str]:
-        if self._own.is_local or not socket.has_dualstack_ipv6():
-            listener = socket.create_server((_LOOPBACK if self._own.is_local else "", 0))
-        else:
-            listener = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
-        port = listener.getsockname()[1]
+        """Also returns the only IP address on which the store listens."""
+        family, _, _, _, address = socket.getaddrinfo(self._host, 0, type=socket.SOCK_STREAM)[0]
+        if not self._own.is_local and ipaddress.ip_address(address[0]).is_loopback:
+            raise ConnectionError(f"other machines cannot reach {self._host}. Name another address with --advertise")
+        listener = socket.create_server(address, family=family)
+        host, port = listener.getsockname()[:2]
+        # Only a socket of our own keeps the store off the other interfaces. libuv's store takes one from 2.8 on.
         store = _distributed.TCPStore(
-            _LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+            host,
+            port,
+            is_master=True,
+            wait_for_workers=False,
+            master_listen_fd=listener.detach(),
+            use_libuv=not versions.is_before("torch", "2.8"),
         )
-        self._on_store(port)
-        return store, _LOOPBACK
+        self._on_store(host, port)
+        return store, host
 
     def _dial_store(self) -> tuple[Store, str]:
-        """Also returns this machine's address on the way there.
-
-        Members on the store's machine learn theirs from the others.
-        """
+        """Also returns this machine's address on the way there."""
 
         def has_address() -> bool:
             invitation = self._invitation()
@@ -256,12 +261,10 @@ class Group:
 
         self._await(has_address)
         newest = self._invitation()
-        hosts, port = newest.hosts, newest.port
-        for host in [_LOOPBACK] if self._own.is_local else hosts:
-            with contextlib.suppress(OSError), socket.create_connection((host, port), _DIAL_SECONDS) as probe:
-                store, address = _distributed.TCPStore(host, port), probe.getsockname()[0]
-                if address == host:
-                    return store, _LOOPBACK
-                store.set("address", host)
-                return store, address
-        raise ConnectionError(f"cannot reach port {port} of {', '.join(hosts)}. A firewall or NAT may be in the way")
+        host, port = _LOOPBACK if self._own.is_local else newest.hosts[0], newest.port
+        try:
+            probe = socket.create_connection((host, port), _DIAL_SECONDS)
+        except OSError:
+            raise ConnectionError(f"cannot reach port {port} of {host}. A firewall or NAT may be in the way") from None
+        with probe:
+            return _distributed.TCPStore(host, port), probe.getsockname()[0]

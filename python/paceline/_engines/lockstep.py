@@ -272,7 +272,9 @@ class LockstepBackend:
         on_store = functools.partial(self._worker.group_store, number)
         on_formed = functools.partial(self._worker.group_formed, number)
         self._group_id = number
-        self._group = Group(first, device, self._worker.invitation, on_store, on_formed, on_failed)
+        self._group = Group(
+            first, device, self._worker.invitation, on_store, on_formed, on_failed, self._settings.host
+        )
 
     def _use_group(self, number: int) -> None:
         """Holds the scratch copy only while the steps use the group.

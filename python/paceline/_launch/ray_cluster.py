@@ -356,7 +356,6 @@ class _Machine:
         self._command = command
         self._step_floor = step_floor
         self._run = run
-        self._cluster = os.path.basename(run)
         self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
         if ray.get_runtime_context().runtime_env.get("working_dir"):
             shutil.copytree(".", self._home, dirs_exist_ok=True)
@@ -467,9 +466,7 @@ class _Machine:
             self._process = subprocess.Popen(
                 [environment.program(), *words, *own, *self._command.words],
                 cwd=self._home,
-                env=environment.variables(
-                    PACELINE_JOIN=token, PACELINE_CLUSTER=self._cluster, **{REPORTS_VARIABLE: str(self._own)}
-                ),
+                env=environment.variables(PACELINE_JOIN=token, **{REPORTS_VARIABLE: str(self._own)}),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=errors,

@@ -7,10 +7,14 @@ namespace groups_test {
 
 class GroupsTest : public PartsTest {
  protected:
+  static protocol::Placement gpu(const char* machine, const char* device) {
+    return {.machine = machine, .backend = "NCCL", .device = device};
+  }
+
   // The first two workers have a GPU each, on the machine "a".
-  std::string backend(const std::string& cluster, const protocol::Placement& third) {
-    roster.add(kMain, {.profile = {.placement = {cluster, "a", "NCCL", "0"}}});
-    roster.add(kSecond, {.profile = {.placement = {cluster, "a", "NCCL", "1"}}});
+  std::string backend(const protocol::Placement& third) {
+    roster.add(kMain, {.profile = {.placement = gpu("a", "0")}});
+    roster.add(kSecond, {.profile = {.placement = gpu("a", "1")}});
     roster.add(kThird, {.profile = {.placement = third}});
     return backend_of_all();
   }
@@ -20,32 +24,30 @@ class GroupsTest : public PartsTest {
   Groups groups{run};
 };
 
-TEST_F(GroupsTest, TheDefaultIsUnencryptedOnlyWhereDdpWouldBe) {
+TEST_F(GroupsTest, TheDefaultIsUnencryptedOnlyBetweenTheGpusOfOneMachine) {
   EXPECT_EQ(backend_of_all(), "");
-  EXPECT_EQ(backend("", {"", "a", "NCCL", "2"}), "NCCL");
-  EXPECT_EQ(backend("", {"", "b", "NCCL", "2"}), "");
-  EXPECT_EQ(backend("job", {"job", "b", "NCCL", "2"}), "NCCL");
-  EXPECT_EQ(backend("job", {"job", "a", "NCCL", "1"}), "Gloo");
-  EXPECT_EQ(backend("job", {"job", "b"}), "Gloo");
-  EXPECT_EQ(backend("job", {"", "b"}), "");
-  EXPECT_EQ(groups.form({kMain, kSecond}, 7), 0U) << "the stranger counts while it sits out";
+  EXPECT_EQ(backend(gpu("a", "2")), "NCCL");
+  EXPECT_EQ(backend(gpu("b", "2")), "");
+  EXPECT_EQ(backend(gpu("a", "1")), "");
+  EXPECT_EQ(backend({.machine = "b"}), "");
   run.options.transport = core::Transport::Collective;
-  EXPECT_EQ(backend_of_all(), "Gloo");
+  EXPECT_EQ(backend(gpu("b", "2")), "NCCL");
+  EXPECT_EQ(backend(gpu("a", "1")), "Gloo");
+  EXPECT_EQ(backend({.machine = "b"}), "Gloo");
   run.options.transport = core::Transport::Tls;
-  EXPECT_EQ(backend("job", {"job", "b"}), "");
+  EXPECT_EQ(backend(gpu("a", "2")), "");
 }
 
 TEST_F(GroupsTest, AMachineThatIsIdleLeavesNcclToTheLocalGpus) {
-  for (const char* cluster : {"", "job"}) {
-    backend(cluster, {cluster, "b"});
-    ASSERT_EQ(groups.form({kMain, kSecond}, 7), 7U);
-    EXPECT_EQ(sent_to<protocol::Invitation>(kSecond).back().backend, "NCCL");
-    EXPECT_TRUE(sent_to<protocol::Invitation>(kSecond).back().is_local);
-  }
+  backend({.machine = "b"});
+  ASSERT_EQ(groups.form({kMain, kSecond}, 7), 7U);
+  EXPECT_EQ(sent_to<protocol::Invitation>(kSecond).back().backend, "NCCL");
+  EXPECT_TRUE(sent_to<protocol::Invitation>(kSecond).back().is_local);
 }
 
 TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
-  backend("job", {"job", "b"});
+  run.options.transport = core::Transport::Collective;
+  backend({.machine = "b"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 7), 7U);
   groups.take(kSecond, protocol::GroupStore{.id = 7, .port = 1});
   groups.take(kMain, protocol::GroupStore{.id = 7, .port = 2});
@@ -65,7 +67,8 @@ TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
 }
 
 TEST_F(GroupsTest, ThePriceCountsFromTheLastArrivalAndDelaysASmallerGroup) {
-  backend("job", {"job", "b"});
+  run.options.transport = core::Transport::Collective;
+  backend({.machine = "b"});
   const std::vector all{kMain, kSecond, kThird};
   groups.form(all, 7);
   for (const WorkerId worker : all) {
