@@ -8,7 +8,6 @@
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/hosting.h"
 #include "paceline/launch/load_config.h"
-#include "paceline/launch/python.h"
 #include "paceline/launch/starting.h"
 
 namespace paceline::cli {
@@ -115,7 +114,7 @@ launch::Workload model_workload(const std::optional<store::RunSpec>& spec,
   const std::uint32_t workers =
       args.workers.value_or(spec.value_or(store::RunSpec{}).cluster.workers);
   return {.identity = spec ? identity_of(*spec) : "",
-          .script = {.python = launch::find_python().value_or("python3"), .workers = workers},
+          .script = {.workers = workers},
           .joining = spec ? options_to_join(*spec, workers) : launch::ScriptArgs(args),
           .make_spec = spec_of_model};
 }

@@ -546,7 +546,7 @@ int run_planned(Hosting hosting, const Session& session) {
       return report_error(port.error(), hosting.json);
   }
   if (const std::string& resumed = hosting.config.run.resume; !resumed.empty())
-    warn_of_other_checkpoints({resumed}, hosting.compared_machines);
+    warn_of_other_checkpoints({resumed});
   const auto folder = make_folder(hosting.config, hosting.admission ? hosting.admission->run : "",
                                   hosting.is_aside);
   if (!folder) return report_error(folder.error(), hosting.json);

@@ -3,7 +3,6 @@
 #include <chrono>
 #include <functional>
 #include <optional>
-#include <set>
 #include <string>
 #include <vector>
 
@@ -41,7 +40,6 @@ struct Hosting {
   bool verbose = false;
   bool is_scheduled = false;   // See cluster::Options.
   bool shares_output = false;  // The scheduler merges it with that of another process.
-  std::set<std::string> compared_machines = {};  // See Election.
 };
 // Calls `plan` under supervised_with_terminal(). Then it makes the run's folder, runs the agent to
 // its end, and tells the user the result. Returns the exit code.

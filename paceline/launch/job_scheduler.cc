@@ -7,7 +7,6 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/environment.h"
 #include "paceline/launch/python.h"
-#include "paceline/os/machine.h"
 #include "paceline/os/process.h"
 
 namespace paceline::launch {
@@ -128,25 +127,12 @@ Result<JobScheduler> look_for(const Variables& its) {
   return scheduler;
 }
 
-// Each node checks this by itself, because the nodes cannot tell each other without the master.
-Status check_master(const JobScheduler& scheduler) {
-  const std::string master = variable("MASTER_ADDR");
-  if (scheduler.name != "torchrun" || scheduler.size == 1 || os::can_resolve(master)) return {};
-  return invalid(
-      cat("the name of torchrun's master, \"", master, "\", cannot be resolved on ",
-          os::host_name(), ", so the job's ", scheduler.size, " processes cannot form a run"),
-      "give torchrun the master's IP address, with --master-addr or --local-addr", "MASTER_ADDR");
-}
-
 }  // namespace
 
 Result<JobScheduler> find_job_scheduler() {
   for (const Variables& its : kSchedulers) {
     auto scheduler = look_for(its);
-    if (!scheduler) return scheduler;
-    if (scheduler->name.empty()) continue;
-    if (const Status found = check_master(*scheduler); !found) return fail(found.error());
-    return scheduler;
+    if (!scheduler || !scheduler->name.empty()) return scheduler;
   }
   // The mpirun of MPICH or Intel sets no variable that tells its jobs apart.
   if (const auto size = parse_uint(variable("PMI_SIZE")); size && *size > 1) {

@@ -22,7 +22,7 @@ struct JobScheduler {
 
 // Returns the job scheduler that has started this process, if the environment names one. Variables
 // that contradict each other give Code::InvalidArgument, because training alone would hide the
-// mistake. So does a master whose name cannot be resolved.
+// mistake.
 Result<JobScheduler> find_job_scheduler();
 
 // Returns a name that stays the same when the scheduler starts this job again, or an empty text.

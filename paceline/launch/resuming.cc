@@ -3,15 +3,12 @@
 #include <algorithm>
 #include <map>
 #include <optional>
-#include <utility>
+#include <set>
 #include <vector>
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/console/terminal.h"
-#include "paceline/launch/environment.h"
-#include "paceline/launch/load_config.h"
-#include "paceline/launch/rendezvous.h"
 #include "paceline/runtime/control.h"
 #include "paceline/store/checkpoint.h"
 
@@ -24,69 +21,13 @@ std::uint64_t progress_in(const store::RunFolder& folder) {
   return store::newest_progress(folder.checkpoints()).value_or(0);
 }
 
-// A machine that has only followed a run has neither a folder of its name, nor a link `latest`.
-Result<store::RunSpec> resumed_spec_of_any_host(ConfigArgs args) {
-  const std::string dir = runs_folder(args);
-  const std::string wanted = args.resume;
-  std::string newest = store::find_run(dir, wanted).map(store::name_of_run).value_or("");
-  for (const store::RunFolder& folder : store::list_host_folders(dir).value_or(Folders{})) {
-    const std::string name = store::name_of_run(folder);
-    if (name <= newest || (wanted != "latest" && wanted != name)) continue;
-    newest = name;
-    args.resume = folder.path.string();
-  }
-  return resumed_spec(args);
-}
-
-bool is_first_machine_fixed(const RunArgs& args, const store::RunSpec& saved) {
-  return !variable(kJoinVariable).empty() || args.open.is_given || !args.advertise.empty() ||
-         saved.cluster.trust != store::Trust::All ||
-         with_own_setting(args, "cluster.trust").cluster.trust != store::Trust::All;
-}
-
 }  // namespace
-
-Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler) {
-  Election election{scheduler.rank, args.resume};
-  if (args.resume.empty() || args.resume == "auto") return election;
-  if (scheduler.name != "torchrun" || scheduler.has_one_machine()) return election;
-  const auto saved = resumed_spec_of_any_host(args);
-  if (is_first_machine_fixed(args, saved.value_or(store::RunSpec{}))) return election;
-  monitoring::Json own = monitoring::Json::object();
-  if (saved) {
-    const store::RunFolder folder{saved->run.resume};
-    election.resume = saved->run.resume;
-    own = {{"machine", runtime::machine_name()},
-           {"id", saved->run.id},
-           {"run", store::name_of_run(folder)},
-           {"progress", progress_in(folder)}};
-  }
-  std::vector<std::pair<std::string, std::uint64_t>> offers;  // A run's name begins with its time.
-  std::string
-      id;  // The lowest rank with a run chooses the training. Others may have tried another.
-  for (const monitoring::Json& offer : gather_through_torchrun(scheduler, own)) {
-    offers.emplace_back();
-    if (id.empty()) id = monitoring::text(offer, "id");
-    if (monitoring::text(offer, "id") != id) continue;
-    offers.back() = {monitoring::text(offer, "run"), monitoring::whole_number(offer, "progress")};
-    election.machines.insert(monitoring::text(offer, "machine"));
-  }
-  const auto first = static_cast<std::uint32_t>(std::ranges::max_element(offers) - offers.begin());
-  if (scheduler.rank == 0) {
-    election.rank = first;
-  } else if (scheduler.rank == first) {
-    election.rank = 0;
-    notify(cat(runtime::machine_name(),
-               " begins the run, because it has the newest checkpoint, in ", election.resume));
-  }
-  return election;
-}
 
 monitoring::Json read_last_map(const store::RunFolder& folder) {
   return parse_json_or_null(store::read_file(folder.path / "map.json").value_or(""), kLocalJson);
 }
 
-void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared) {
+void warn_of_other_checkpoints(const store::RunFolder& run) {
   std::map<HostId, std::string> hosts;
   std::set<HostId> here;
   std::optional<HostId> last_leader;
@@ -100,8 +41,7 @@ void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::
   }
   std::set<std::string> names;
   for (const auto& [id, name] : hosts) {
-    if (id == last_leader.value_or(id) && !here.contains(id) && !compared.contains(name))
-      names.insert(name);
+    if (id == last_leader.value_or(id) && !here.contains(id)) names.insert(name);
   }
   if (names.empty()) return;
   notify(cat(join_each(names, " or "),

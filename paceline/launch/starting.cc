@@ -12,7 +12,6 @@
 #include "paceline/launch/joining.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/rendezvous.h"
-#include "paceline/launch/resuming.h"
 #include "paceline/net/address.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/runtime/port.h"
@@ -89,8 +88,9 @@ Result<Hosting> plan_other(const JobScheduler& scheduler, const Workload& worklo
 Result<Hosting> plan_by_rank(const RunArgs& args, const JobScheduler& scheduler,
                              const Workload& workload, const Session& session) {
   if (scheduler.size == 1) return plan_first(args, scheduler, workload);
-  const auto rendezvous =
-      std::make_shared<Rendezvous>(scheduler, runs_folder(args), workload.script.python);
+  const auto rendezvous = std::make_shared<Rendezvous>(scheduler, runs_folder(args));
+  const double timeout = with_own_setting(args, "cluster.join_timeout").cluster.join_timeout;
+  if (auto ok = rendezvous->check_folder(from_seconds(timeout)); !ok) return fail(ok.error());
   const Joining joining{.find = [&] { return rendezvous->find(); }};
   auto hosting = scheduler.rank == 0 ? plan_first(args, scheduler, workload)
                                      : plan_other(scheduler, workload, session, joining);
@@ -186,7 +186,7 @@ Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
 
 }  // namespace
 
-Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkload& find_workload,
+Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler, const FindWorkload& find_workload,
                            const Session& session) {
   if (!args.job.empty() && args.resume != "auto")
     return invalid("only --resume auto uses a job's name", "add it", "--job");
@@ -195,9 +195,6 @@ Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkl
   const std::string scheduled = job_of_scheduler();
   hide_job_scheduler(scheduler);
   add_settings(args, args.set);
-  const Election election = elect_first_process(args, scheduler);
-  scheduler.rank = election.rank;
-  args.resume = election.resume;
   // The first process of each machine stands for it, and opens a dashboard if the user has named
   // one.
   if (scheduler.local > 0 || (scheduler.rank > 0 && !args.dashboard)) args.dashboard = "off";
@@ -211,7 +208,6 @@ Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkl
   if (!hosting) return hosting;
   hosting->dashboard = dashboard.value_or("");
   hosting->verbose = args.verbose;
-  hosting->compared_machines = election.machines;
   hosting->is_scheduled = scheduler.size > 1 || is_replaced_singly(args, scheduler);
   hosting->shares_output = scheduler.name == "torchrun" ? scheduler.local > 0 : scheduler.size > 1;
   if (scheduler.name == "torchrun" && !scheduler.has_one_machine() && scheduler.local == 0) {

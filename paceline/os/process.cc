@@ -14,7 +14,6 @@
 
 #include <dirent.h>
 #include <fcntl.h>
-#include <netdb.h>
 #include <poll.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
@@ -329,25 +328,6 @@ bool has_stop_signal() {
   sigpending(&pending);
   sigandset(&pending, &pending, &stops);
   return sigisemptyset(&pending) == 0;
-}
-
-// A name server may take minutes to answer, and a child process can be given a deadline. The name
-// of a new container may appear a few seconds late.
-bool can_resolve(const std::string& host) {
-  constexpr unsigned kSeconds = 15;
-  constexpr int kTries = 5;
-  const pid_t child = fork();
-  if (child == 0) {
-    alarm(kSeconds);
-    for (int i = 0; i < kTries; ++i) {
-      if (i > 0) poll(nullptr, 0, 1000);
-      addrinfo* found = nullptr;
-      if (getaddrinfo(host.c_str(), nullptr, nullptr, &found) == 0) _exit(0);
-    }
-    _exit(1);
-  }
-  int status = 0;
-  return child < 0 || waitpid(child, &status, 0) != child || status == 0;
 }
 
 int supervised(const std::function<int(pid_t supervisor)>& run,

@@ -112,9 +112,6 @@ void block_stop_signals();
 bool await_stop_signal(Duration timeout);
 bool has_stop_signal();  // The signal stays pending.
 
-// Returns false if the name of this host has no address within a few seconds.
-bool can_resolve(const std::string& host);
-
 std::string signal_name(int signal);  // "SIGKILL"
 
 // Returns the folder that contains this program.

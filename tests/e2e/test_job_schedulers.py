@@ -15,7 +15,6 @@ import jobs
 import launched_models
 import pytest
 from conftest import BIN, DEADLINE, FORCE_SHARING, ROOT, start_script, wait_for
-from torch.distributed import TCPStore
 
 # Under a job scheduler the first process opens the default port, so these tests run one after the other.
 pytestmark = [pytest.mark.xdist_group("default port"), pytest.mark.cold]  # A scheduler tracks its descendants.
@@ -403,21 +402,26 @@ def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path)
     assert (old.returncode, new.returncode, (tmp_path / "model").read_text()) == (143, 0, "new")
 
 
+# Two machines. Paceline does not use torchrun's store, so there is none.
+TORCHRUN = {"TORCHELASTIC_RUN_ID": "none", "WORLD_SIZE": "2", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": "1"}
+
+
+@pytest.mark.parametrize("rank", ["0", "1"])
+def test_torchrun_without_a_safe_way_for_the_token_is_refused(tmp_path, rank):
+    command = paceline(tmp_path, 2, "--set=cluster.join_timeout=0.2")
+    variables = environment(RANK=rank, **TORCHRUN)
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=DEADLINE)
+    assert done.returncode == 2 and "do not share the folder runs" in done.stderr, done.stderr
+    assert "PACELINE_JOIN=" in done.stderr and "run.dir=" in done.stderr
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("way", ["shared folder", "PACELINE_JOIN"])
 def test_the_token_avoids_the_store_of_torchrun(tmp_path, way):
-    """Two machines, with torchrun's variables and its store."""
-    store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
-    variables = {
-        "TORCHELASTIC_RUN_ID": "none",
-        "WORLD_SIZE": "2",
-        "MASTER_ADDR": "127.0.0.1",
-        "MASTER_PORT": str(store.port),
-    }
+    variables = dict(TORCHRUN)
     if way == "PACELINE_JOIN":
         with socket.create_server(("127.0.0.1", 0)) as free:
             variables[way] = f"127.0.0.1:{free.getsockname()[1]}/{'5' * 32}"
-    store.set("paceline", f"127.0.0.1:1/{'6' * 32}")  # A stranger leads the job to another run.
     processes = []
     for rank in ["0", "1"]:
         (folder := tmp_path / ("0" if way == "shared folder" else rank)).mkdir(exist_ok=True)
@@ -433,24 +437,18 @@ def test_the_token_avoids_the_store_of_torchrun(tmp_path, way):
         )
     for process in processes:
         errors = process.communicate(timeout=600)[1]
-        assert (process.returncode, "token goes through torchrun's store" in errors) == (0, False), errors
+        assert process.returncode == 0, errors
         assert "torchrun now waits for its other nodes" in errors
-    assert store.get("paceline").endswith(b"6" * 32)
     assert {path.name for path in tmp_path.glob("*/runs/.rendezvous-*/*")} == (
         set() if way == "PACELINE_JOIN" else {".gitignore"}
     )
 
 
 @pytest.mark.nightly
-def test_a_resumed_job_takes_the_newest_checkpoint_of_its_nodes_or_names_that_node(tmp_path):
+def test_a_resumed_job_names_the_node_with_the_newest_checkpoint(tmp_path):
     """The nodes share no folder. The first one is lost, and the second one trains on and saves."""
-    store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
-    variables = {
-        "TORCHELASTIC_RUN_ID": "none",
-        "WORLD_SIZE": "2",
-        "MASTER_ADDR": "127.0.0.1",
-        "MASTER_PORT": str(store.port),
-    }
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        variables = TORCHRUN | {"PACELINE_JOIN": f"127.0.0.1:{free.getsockname()[1]}/{'5' * 32}"}
     nodes, script = [tmp_path / "0", tmp_path / "1"], tmp_path / "train.py"
     script.write_text(jobs.SCRIPT)
     for node in nodes:
@@ -486,10 +484,3 @@ def test_a_resumed_job_takes_the_newest_checkpoint_of_its_nodes_or_names_that_no
     first.terminate()
     assert f"has a newer checkpoint than this run, in {tmp_path}/copy/runs/others/{newest.name}" in first.stderr.read()
     second.kill()
-
-    (tmp_path / "enough").touch()
-    for process in start_job("--resume", "latest"):
-        errors = process.communicate(timeout=600)[1]
-        assert process.returncode == 0 and "newer checkpoint" not in errors, errors
-        assert "token goes through torchrun's store" in errors
-    assert jobs.epochs(tmp_path)[-1] > last + 2

@@ -118,19 +118,8 @@ def test_a_console_script_whose_machines_do_not_come_trains_nothing(tmp_path):
             {},
             "s for the run: nothing listens",
         ),
-        (
-            ["run", "train.sh"],
-            {
-                "TORCHELASTIC_RUN_ID": "a",
-                "RANK": "0",
-                "WORLD_SIZE": "2",
-                "MASTER_ADDR": "master.invalid",
-                "MASTER_PORT": "1",
-            },
-            '"master.invalid", cannot be resolved',
-        ),
     ],
-    ids=["module", "command", "not executable", "closed run", "no run", "unknown master"],
+    ids=["module", "command", "not executable", "closed run", "no run"],
 )
 def test_what_cannot_start_is_refused(paceline, tmp_path, words, variables, sentence):
     (tmp_path / "train.sh").write_text("#!/bin/sh\n")
