@@ -186,6 +186,23 @@ def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, t
         ).fit()
 
 
+def test_the_workers_spread_over_the_nodes(cluster, tmp_path):
+    for _ in range(3):
+        cluster.add_node(num_cpus=8)
+    cluster.wait_for_nodes()
+    script = tmp_path / "project/node.sh"
+    # Each worker waits for the others, because the run ends with the main worker's script.
+    script.write_text(f"""#!/bin/sh
+echo $RAY_RAYLET_PID >> {tmp_path}/nodes
+until [ $(wc -l < {tmp_path}/nodes) -ge 3 ]; do sleep 0.1; done
+""")
+    script.chmod(0o700)
+    options = ["--on", "ray", "-np", "3", "--no-python"]
+    run = start_script(script, options=options, cwd=script.parent, RAY_ADDRESS=cluster.address)
+    errors = run.communicate(timeout=DEADLINE)[1]
+    assert len(set((tmp_path / "nodes").read_text().split())) == 3, errors
+
+
 def test_a_uri_never_becomes_a_local_folder():
     import paceline.ray
 

@@ -159,8 +159,9 @@ class Job:
         """Returns the last state of the leader. The main worker's new files go to `outputs`."""
         min_workers, max_workers = workers
         custom = dict(resources)
-        # The strategy keeps the actors out of the caller's placement group. That of a Tune trial has no room for them.
-        actor = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="DEFAULT")(_Machine)
+        # Ray's default fills one node first, whose loss would take the majority. A named strategy also keeps the
+        # actors out of the caller's placement group. That of a Tune trial has no room for them.
+        actor = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="SPREAD")(_Machine)
         actor = actor.options(num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom)
         floors, options = _take_step_floors(options)
         machines = [actor.remote(command, self.path, floors[i % len(floors)]) for i in range(max_workers)]
