@@ -116,13 +116,15 @@ void set_variables_of_torchrun() {
   setenv("MASTER_ADDR", "127.0.0.1", 1);
 }
 
-void set_environment_of_children(const store::RunSpec& config) {
+void set_environment_of_children(const Hosting& hosting) {
+  const store::RunSpec& config = hosting.config;
   unsetenv(kJoinVariable);
   unsetenv(kInvitationVariable);
   unsetenv(kOwnerKeyVariable);
   if (!config.is_script()) return;
   // The workers divide the cores among them. Otherwise each would take them all.
-  const auto threads = std::max(1U, os::usable_cores() / std::max(1U, config.cluster.workers));
+  const unsigned cores = os::usable_cores(hosting.local_hosts);
+  const auto threads = std::max(1U, cores / std::max(1U, config.cluster.workers));
   setenv("OMP_NUM_THREADS", cat(threads).c_str(), 0);
   setenv("PYTHONHASHSEED", "0", 0);  // All workers then iterate sets of strings in the same order.
   if (config.cluster.torchrun_env) set_variables_of_torchrun();
@@ -553,7 +555,7 @@ int run_planned(Hosting hosting, const Session& session) {
   const std::string run = hosting.admission ? hosting.admission->run : folder->name();
   if (const Status entered = hosting.job ? enter_job(hosting, run) : Status{}; !entered)
     return report_error(entered.error(), hosting.json);
-  set_environment_of_children(hosting.config);
+  set_environment_of_children(hosting);
   const bool has_joined = hosting.admission.has_value();
   HostResult result = run_agent(hosting, *folder, session);
   if (!hosting.config.is_script()) check_divergence(result);

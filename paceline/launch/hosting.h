@@ -1,6 +1,7 @@
 #pragma once
 
 #include <chrono>
+#include <cstdint>
 #include <functional>
 #include <optional>
 #include <string>
@@ -38,8 +39,9 @@ struct Hosting {
   std::string report = {};                      // File for a copy of the report.
   bool json = false;
   bool verbose = false;
-  bool is_scheduled = false;   // See cluster::Options.
-  bool shares_output = false;  // The scheduler merges it with that of another process.
+  bool is_scheduled = false;      // See cluster::Options.
+  bool shares_output = false;     // The scheduler merges it with that of another process.
+  std::uint32_t local_hosts = 1;  // Processes that the scheduler has started on this machine.
 };
 // Calls `plan` under supervised_with_terminal(). Then it makes the run's folder, runs the agent to
 // its end, and tells the user the result. Returns the exit code.

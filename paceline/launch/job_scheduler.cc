@@ -7,6 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/environment.h"
 #include "paceline/launch/python.h"
+#include "paceline/os/job_control.h"
 #include "paceline/os/process.h"
 
 namespace paceline::launch {
@@ -96,15 +97,23 @@ std::uint32_t processes_here(const std::string& list) {
   return number_in(list, 1);  // The other schedulers give one number.
 }
 
+// Under `srun --pty bash`, only the first task has a terminal, and the other shells have exited.
+// The variable alone does not tell, because a step that starts from such a shell inherits it.
+bool is_typed_in_a_step() {
+  return !variable("SLURM_PTY_PORT").empty() && variable("SLURM_PROCID") == "0" &&
+         os::may_be_interactive_shell(variable("SLURM_TASK_PID"));
+}
+
 Result<JobScheduler> look_for(const Variables& its) {
   const std::string rank = variable(its.rank);
   const std::string size = variable(its.size);
-  const bool is_here = !variable(its.mark).empty();
+  const bool is_slurm = std::string_view(its.name) == "Slurm";
+  const bool is_here = !variable(its.mark).empty() && !(is_slurm && is_typed_in_a_step());
   const auto number = parse_uint(rank);
   const auto count = parse_uint(size);
   // A shell inside a Slurm job has a rank too, and is not a step of it. A RANK without a size is
   // the user's own variable.
-  if (!is_here && (std::string_view(its.name) == "Slurm" || size.empty())) return JobScheduler{};
+  if (!is_here && (is_slurm || size.empty())) return JobScheduler{};
   const std::string they_say = cat(its.rank, "=", rank, " and ", its.size, "=", size);
   if (!number || !count || *number >= *count || *count > (1U << 16U)) {
     return invalid(cat(its.name, "'s variables contradict each other: ", they_say),
@@ -125,6 +134,21 @@ Result<JobScheduler> look_for(const Variables& its) {
     }
   }
   return scheduler;
+}
+
+// Divides the visible GPUs among the processes of this machine that see the same ones. Slurm may
+// have bound each task to a part of the step's GPUs, as with --gpus-per-task. If Slurm does not
+// count the step's GPUs, a task's CUDA_VISIBLE_DEVICES counts as its own.
+void take_own_gpus(const JobScheduler& scheduler) {
+  const bool is_slurm = scheduler.name == "Slurm";
+  const std::uint32_t of_step = is_slurm ? number_in(variable("SLURM_GPUS_ON_NODE"), 0) : 0;
+  if (is_slurm && of_step == 0 && !os::visible_gpus().empty()) return;
+  list_gpus();
+  const auto visible = static_cast<std::uint32_t>(os::visible_gpus().size());
+  const std::uint32_t sharers =
+      visible < of_step ? std::max(1U, scheduler.locals * visible / of_step) : scheduler.locals;
+  const std::string gpus = os::gpus_of(scheduler.local % sharers, sharers);
+  if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);
 }
 
 }  // namespace
@@ -152,15 +176,18 @@ std::string job_of_scheduler() {
 }
 
 void hide_job_scheduler(const JobScheduler& scheduler) {
-  if (scheduler.locals > 1) list_gpus();
-  const std::string gpus = os::gpus_of(scheduler.local, scheduler.locals);
-  if (!gpus.empty()) setenv("CUDA_VISIBLE_DEVICES", gpus.c_str(), 1);
+  if (scheduler.locals > 1) take_own_gpus(scheduler);
   if (has_ranks_of_torchrun()) std::ranges::for_each(kPlainNamesOfTorchrun, unsetenv);
   if (scheduler.size > 1) {  // A wrapper may have copied the scheduler's ranks into these.
     unsetenv("LOCAL_RANK");
     unsetenv("LOCAL_WORLD_SIZE");
   }
   std::ranges::for_each(kNamesOfLaunchers, unsetenv);
+}
+
+std::uint32_t workers_of_process(const JobScheduler& scheduler) {
+  if (scheduler.name != "Slurm") return 1;
+  return std::max(1U, static_cast<std::uint32_t>(os::visible_gpus().size()));
 }
 
 }  // namespace paceline::launch

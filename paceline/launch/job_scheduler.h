@@ -32,4 +32,9 @@ std::string job_of_scheduler();
 // training. It also gives each process of a host its own GPUs.
 void hide_job_scheduler(const JobScheduler& scheduler);
 
+// Returns the default number of workers of a process that shares its machine, once it has its own
+// GPUs. Slurm has reserved those, so each gets a worker. Other schedulers start one for each
+// worker.
+std::uint32_t workers_of_process(const JobScheduler& scheduler);
+
 }  // namespace paceline::launch

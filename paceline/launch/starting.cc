@@ -186,14 +186,14 @@ Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
 
 }  // namespace
 
-Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler, const FindWorkload& find_workload,
-                           const Session& session) {
+Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler,
+                           const FindWorkload& find_workload, const Session& session) {
   if (!args.job.empty() && args.resume != "auto")
     return invalid("only --resume auto uses a job's name", "add it", "--job");
   if (scheduler.name.empty()) warn_of_unused_machines();
-  if (scheduler.locals > 1 && !args.workers) args.workers = 1;  // Each process brings one worker.
   const std::string scheduled = job_of_scheduler();
   hide_job_scheduler(scheduler);
+  if (scheduler.locals > 1 && !args.workers) args.workers = workers_of_process(scheduler);
   add_settings(args, args.set);
   // The first process of each machine stands for it, and opens a dashboard if the user has named
   // one.
@@ -208,6 +208,7 @@ Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler, const Fi
   if (!hosting) return hosting;
   hosting->dashboard = dashboard.value_or("");
   hosting->verbose = args.verbose;
+  hosting->local_hosts = scheduler.locals;
   hosting->is_scheduled = scheduler.size > 1 || is_replaced_singly(args, scheduler);
   hosting->shares_output = scheduler.name == "torchrun" ? scheduler.local > 0 : scheduler.size > 1;
   if (scheduler.name == "torchrun" && !scheduler.has_one_machine() && scheduler.local == 0) {

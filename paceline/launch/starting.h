@@ -24,8 +24,8 @@ struct Workload {
 // Gets the options and the rank that this process has in its job.
 using FindWorkload = std::function<Result<Workload>(const RunArgs&, const JobScheduler&)>;
 
-Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler, const FindWorkload& find_workload,
-                           const Session& session);
+Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler,
+                           const FindWorkload& find_workload, const Session& session);
 
 // Says whether --open or --on lets other machines join.
 bool invites_hosts(const OpenArgs& args);

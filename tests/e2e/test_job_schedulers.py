@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -80,6 +81,7 @@ SelectTypeParameters=CR_Core
 JobAcctGatherType=jobacct_gather/none
 AccountingStorageType=accounting_storage/none
 MpiDefault=none
+GresTypes=gpu
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 SwitchType=switch/none
 ReturnToService=2
@@ -208,8 +210,12 @@ def slurm(tmp_path):
         ports = [listener.getsockname()[1] for listener in sockets]
     host = socket.gethostname().split(".")[0]
     nodes = "\n".join(
-        f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 State=UNKNOWN" for i in (1, 2, 3)
+        f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 Gres=gpu:4 State=UNKNOWN"
+        for i in (1, 2, 3)
     )
+    for i in range(4):  # Slurm only checks that a GPU's file exists.
+        (folder / f"gpu{i}").symlink_to(["/dev/null", "/dev/zero", "/dev/full", "/dev/random"][i])
+    (folder / "gres.conf").write_text(f"Name=gpu File={folder}/gpu[0-3]\n")
     (folder / "slurm.conf").write_text(SLURM.format(host=host, folder=folder, ports=ports, nodes=nodes))
     its = environment(SLURM_CONF=str(folder / "slurm.conf"))
     commands = [["slurmctld", "-D"], *(["slurmd", "-D", "-N", f"n{i}"] for i in (1, 2, 3))]
@@ -273,6 +279,46 @@ def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
     assert state() == "COMPLETED"
     assert len(re.findall(r"paceline: steps: .* 3 workers", (tmp_path / "log").read_text())) == 2
     jobs.check_weights(tmp_path)
+
+
+# Each worker notes what it has got, and waits for the others, because the run ends with the main worker's script.
+NOTE_RESOURCES = """#!/bin/sh
+echo "$CUDA_VISIBLE_DEVICES $OMP_NUM_THREADS" >> workers
+until [ $(wc -l < workers) -ge 4 ]; do sleep 0.1; done
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "command",
+    [
+        "srun -N1 -n2 --gpus-per-task=2 {run}",
+        "srun -N1 -n2 --gpus-per-node=4 {run}",
+        "srun -N1 -n4 --gpus-per-node=4 --pty sh -ic '[ $SLURM_PROCID != 0 ] || {run}; exit'",
+        "srun -N1 -n4 --gpus-per-node=4 --pty {run}",
+        "srun -N1 -n4 --gpus-per-node=4 --pty sh -ic '[ $SLURM_PROCID != 0 ] || srun --overlap {run}; exit'",
+    ],
+    ids=["bound", "not bound", "typed in a terminal", "with a terminal", "a step from a terminal"],
+)
+def test_each_gpu_of_a_slurm_job_gets_one_worker(tmp_path, slurm, command):
+    (tmp_path / "note.sh").write_text(NOTE_RESOURCES)
+    (tmp_path / "note.sh").chmod(0o700)
+    del slurm["OMP_NUM_THREADS"]
+    line = command.format(run=f"{BIN}/paceline run --dashboard off --no-python note.sh")
+    in_terminal = [sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])", *shlex.split(line)]
+    subprocess.run(in_terminal, cwd=tmp_path, env=slurm, stdin=subprocess.PIPE, timeout=DEADLINE)
+    gpus, threads = zip(*map(str.split, (tmp_path / "workers").read_text().splitlines()))
+    assert sorted(gpus) == ["0", "1", "2", "3"]
+    assert all(int(count) <= max(1, os.cpu_count() // 4) for count in threads)
+
+
+def test_the_tasks_of_a_machine_divide_its_cores(tmp_path):
+    tasks = str(os.cpu_count())
+    variables = environment(OMPI_COMM_WORLD_RANK="0", OMPI_COMM_WORLD_SIZE=tasks, OMPI_COMM_WORLD_LOCAL_SIZE=tasks)
+    del variables["OMP_NUM_THREADS"]
+    command = [BIN / "paceline", "run", "--min-machines=1", "--dashboard=off", "printenv", "OMP_NUM_THREADS"]
+    done = subprocess.run(command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE, timeout=DEADLINE)
+    assert int(done.stdout) == 1
 
 
 @pytest.fixture
@@ -354,6 +400,7 @@ def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
             SLURM_PROCID="0",
             SLURM_STEP_NUM_TASKS="6",
             SLURM_STEP_TASKS_PER_NODE="1(x2),4",
+            SLURM_GPUS_ON_NODE="4",
             CUDA_VISIBLE_DEVICES="0,1,2,3",
         )
         done = subprocess.run(
