@@ -38,7 +38,7 @@ def test_a_new_run_stores_the_keys_of_the_newest_sample(kind, tmp_path):
     run, sample = stored_samples.train(kind, tmp_path), kind.samples()[-1]
     changed = stored_keys.stored_keys(tmp_path, run) ^ stored_keys.stored_keys(sample, sample / "run")
     # Whether the list of a Trainer's events is empty depends on the step at which the run stops.
-    assert not {key for key in changed if not key.startswith("state/framework/events/")}, ADVICE
+    assert changed <= {"state/framework/events/*"}, ADVICE
     assert stored_samples.formats_of(tmp_path, run).items() <= stored_samples.stored_formats(), ADVICE
 
 
