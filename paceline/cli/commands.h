@@ -39,6 +39,7 @@ struct StatusArgs : RunsArgs {
 struct PredictArgs : StatusArgs {
   std::string file;
   bool probabilities = false;
+  std::vector<std::string> set;
 };
 struct FetchArgs : StatusArgs {
   std::string on;

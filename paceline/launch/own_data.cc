@@ -11,12 +11,15 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/console/progress_bar.h"
 #include "paceline/launch/initial_model.h"
+#include "paceline/store/checkpoint.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/images/image.h"
 
 namespace paceline::launch {
 namespace {
+
+constexpr std::size_t kMaxSchemaBytes = 600'000;  // A spec has at most a megabyte.
 
 bool may_have_images(const std::string& folder) {
   const auto entries = store::list_folder(folder).value_or(std::vector<std::filesystem::path>{});
@@ -26,10 +29,28 @@ bool may_have_images(const std::string& folder) {
   });
 }
 
+// A schema of version 1 leaves out the rows beyond its target's bounds. A new run keeps them.
+trainers::Schema with_all_targets(trainers::Schema schema) {
+  schema.target.low = trainers::Column{}.low;
+  schema.target.high = trainers::Column{}.high;
+  return schema;
+}
+
+// Today's rules may choose other columns than those of an earlier version. So a run of that version
+// converts its files by its own schema. Returns an empty text for any other run.
+std::string schema_of_earlier_version(const store::RunSpec& spec) {
+  if (spec.run.resume.empty() || trainers::is_prepared(spec.data.path)) return {};
+  const auto saved = store::read_newest_checkpoint(store::RunFolder{spec.run.resume}.checkpoints(),
+                                                   [](const Error&) {});
+  if (!saved) return {};  // The run reports a missing or damaged checkpoint.
+  const auto schema = trainers::parse_schema((*saved)->inputs);
+  if (!schema || schema->version == trainers::kSchemaVersion) return {};
+  return trainers::to_json(*schema).dump();
+}
+
 // A run with --init-from keeps the layers and the schema of the earlier model. The schema becomes a
 // part of the spec, so that further hosts and a resume need no access to that model.
 Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
-  constexpr std::size_t kMaxSchemaBytes = 600'000;  // A spec has at most a megabyte.
   const auto model = read_initial_model(given);
   if (!model) return fail(model.error());
   if (!*model) return {};
@@ -41,10 +62,11 @@ Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
   const auto name =
       trainers::model_with((*model)->tensors, schema->input_shape(), schema->outputs());
   if (!name) return fail_at(name.error(), (*model)->file);
-  given.data.schema = trainers::to_json(*schema).dump();
+  given.data.schema = trainers::to_json(with_all_targets(*schema)).dump();
   if (given.data.schema.size() > kMaxSchemaBytes) {
-    return invalid("that model has too many columns and categories", "train a new model",
-                   "--init-from");
+    return invalid(cat("the columns and categories of that model exceed the limit of ",
+                       kMaxSchemaBytes, " bytes"),
+                   "train a new model", "--init-from");
   }
   given.model.name = *name;
   return std::vector<store::Override>{{"model.name", *name}, {"data.schema", given.data.schema}};
@@ -58,7 +80,8 @@ Status check_options_apply(const store::RunSpec::Data& data, const trainers::Sch
   };
   std::string reason;
   if (schema != nullptr) {
-    if (!data.schema.empty() && trainers::parse_schema(data.schema) != *schema) {
+    if (!data.schema.empty() &&
+        trainers::parse_schema(data.schema).map(with_all_targets) != with_all_targets(*schema)) {
       return invalid("this data was encoded for another model",
                      "name the original files, or add --init-from to `paceline partition` too",
                      data.path);
@@ -73,7 +96,7 @@ Status check_options_apply(const store::RunSpec::Data& data, const trainers::Sch
   } else if (data.name == "images") {
     reason = "the data is a set of images";
     keep_only({"data.ignore", "data.numeric", "data.categorical", "data.max_categories",
-               "data.header", "data.separator", "data.decimal"});
+               "data.header", "data.separator", "data.decimal", "data.date_order"});
   } else {
     reason = "the data is a table";
     keep_only({"data.image_size"});
@@ -206,6 +229,11 @@ Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys) {
   if (!keys.contains("data.name")) {
     given.data.name = trainers::kind_of_files(given.data.path, !given.model.is_dense());
     defaults->push_back({"data.name", given.data.name});
+  }
+  if (std::string schema = schema_of_earlier_version(given); !schema.empty()) {
+    // Without the schema in the spec, further hosts need a copy of the prepared data.
+    if (schema.size() <= kMaxSchemaBytes) defaults->push_back({"data.schema", schema});
+    given.data.schema = std::move(schema);
   }
   const auto prepared = prepare_with_progress(given);
   if (!prepared) return fail(prepared.error());

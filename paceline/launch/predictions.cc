@@ -149,6 +149,9 @@ Result<TrainedModel> load_model(const PredictRequest& request, const MakePredict
     return invalid("a regression has no probabilities",
                    "leave it out, or train with --task classification", "--probabilities");
   }
+  if (schema->image && request.format != trainers::CsvFormat{})
+    return invalid("these keys describe a table, but the model takes images", "leave them out",
+                   "--set");
   const trainers::Shape shape = schema->input_shape();
   const auto name = trainers::model_with((*model)->tensors, shape, schema->outputs());
   if (!name) return fail_at(name.error(), (*model)->file);
@@ -181,7 +184,8 @@ int print_predictions(const PredictRequest& request, const MakePredictor& make) 
     print(format.entry(prediction, is_first));
     return check_output();
   };
-  Status done = trainers::predict(model->schema, model->predictor, request.path, take, say);
+  Status done =
+      trainers::predict(model->schema, model->predictor, request.path, request.format, take, say);
   if (!done && !has_begun) return report_error(done.error(), request.json);
   if (!has_begun) print(format.begin(false));
   print(format.end(done));

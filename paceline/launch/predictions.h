@@ -7,6 +7,7 @@
 #include "paceline/base/result.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/catalog.h"
+#include "paceline/trainers/tabular/row_reader.h"
 
 // The body of `paceline predict`. paceline-worker runs it too, for models that need LibTorch.
 namespace paceline::launch {
@@ -16,6 +17,7 @@ struct PredictRequest {
   std::string path;  // A table, or images.
   bool probabilities = false;
   bool json = false;
+  trainers::CsvFormat format = {};
 };
 
 using MakePredictor = std::function<Result<trainers::Predictor>(

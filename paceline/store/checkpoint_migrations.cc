@@ -11,6 +11,7 @@ const StoredFormat<nlohmann::json>& checkpoint_format() {
       .oldest = 1,
       .migrations = {
           [](nlohmann::json&) {},  // 2: the script's state has the backlogs of its averages.
+          [](nlohmann::json&) {},  // 3: a schema may have a version and dates.
       }};
   return kFormat;
 }

@@ -108,18 +108,22 @@ void each_key(C& config, const Visit& visit) {
              "What separates a CSV file's cells: a comma, a semicolon, a vertical bar, a space or "
              "`tab`. Empty: a guess.",
              data.separator);
-  visit_data("data.decimal", "A CSV file's decimal mark: a point or a comma. Empty: a guess.",
+  visit_data("data.decimal",
+             "A CSV file's decimal mark: a point or a comma. Empty: the file shows it.",
              data.decimal);
+  visit_data("data.date_order",
+             "`dmy` or `mdy`, for dates such as 01/02/2024. Empty: the file shows it.",
+             data.date_order);
+  visit_data("data.encoding",
+             "Encoding of CSV files and of class folders' names, as `iconv -l` lists it.",
+             data.encoding);
   visit_data("data.missing",
              "Texts and numbers that mark a missing value, separated by commas. Empty cells and "
              "NaN are always missing.",
              data.missing);
   visit_data("data.max_categories", "Number of a column's most frequent values that get an input.",
              data.max_categories, {1, 10'000});
-  visit_data(
-      "data.clip_outliers",
-      "Clips extreme numbers, and leaves out the rows of a regression whose target is extreme.",
-      data.clip_outliers);
+  visit_data("data.clip_outliers", "Clips the extreme numbers of features.", data.clip_outliers);
   visit_data("data.image_size",
              "Height and width of the images, in pixels. 0: their own size. Image files get 32 if "
              "their sizes differ or exceed 64.",

@@ -94,8 +94,10 @@ struct RunSpec {
     std::optional<bool> header = {};
     std::string separator = {};
     std::string decimal = {};
+    std::string date_order = {};
+    std::string encoding = "UTF-8";
     std::string missing = "NA,N/A,n/a,#N/A,null,NULL,?";
-    std::uint32_t max_categories = 100;
+    std::uint32_t max_categories = 10'000;
     bool clip_outliers = true;
     std::uint32_t image_size = 0;
     std::string schema = {};

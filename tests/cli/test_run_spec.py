@@ -12,7 +12,7 @@ SETTINGS = {
     "data.name": "mnist", "data.path": "/data", "data.ignore": "id", "data.task": "regression",
     "data.validation": 0.25, "data.numeric": "a", "data.categorical": "b", "data.header": False, "data.separator": ";",
     "data.decimal": ",", "data.missing": "-", "data.max_categories": 5, "data.clip_outliers": False,
-    "data.image_size": 8, "data.schema": "{}",
+    "data.date_order": "dmy", "data.encoding": "latin1", "data.image_size": 8, "data.schema": "{}",
     "train.samples": 1000, "train.target_accuracy": 0.5, "train.stop_at_target": True,
     "train.eval_every_samples": 14, "train.evaluate": True,
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",

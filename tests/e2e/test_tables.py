@@ -76,6 +76,23 @@ def test_a_csv_file_trains_and_predicts_its_labels_as_the_guides_script_does():
     assert "new.csv: there are no columns 'a', 'colour'" in paceline("predict", "latest", "new.csv", code=3).stderr
 
 
+def test_dates_train_and_each_file_is_read_by_its_own_conventions():
+    days = pd.date_range("2023-01-01", periods=400)
+    table = pd.DataFrame({"day": days, "x": 1000 + np.arange(400) * 7919 % 8000, "city": ["Köln", "Bonn"] * 200})
+    table["y"] = table["x"] + 4000 * (days.weekday > 4) + 10 * np.arange(400) + 3000 * (table["city"] == "Köln")
+    table.to_csv("t.csv", index=False)
+    paceline("train", "--data", "t.csv", "--target", "y", *SMALL)
+    predicted = predictions("t.csv")["y"]
+    assert np.mean((predicted - table["y"]) ** 2) < 0.05 * table["y"].var()
+
+    pathlib.Path("new.csv").write_bytes("day;x;city\n03.01.2023;8.838;Köln\n".encode("cp1252"))
+    options = []
+    for key, value in [("encoding", "cp1252"), ("date_order", "dmy"), ("decimal", ",")]:
+        assert f"--set data.{key}=" in paceline("predict", "latest", "new.csv", *options, code=3).stderr
+        options.append(f"--set=data.{key}={value}")
+    assert predictions("new.csv", *options)["y"][0] == pytest.approx(predicted[2], rel=1e-5)
+
+
 def test_a_run_resumes_only_with_the_same_data_and_a_new_run_takes_over_its_model():
     table = messy_table()
     table[:150].to_csv("t.csv", index=False)

@@ -12,17 +12,17 @@ Result<std::unique_ptr<ChainedRows>> ChainedRows::open(std::vector<std::string> 
                                                        const CsvHints& hints) {
   auto first = open_rows(paths.front(), format, hints);
   if (!first) return fail(first.error());
-  return std::make_unique<ChainedRows>(std::move(paths), format, std::move(*first));
+  return std::make_unique<ChainedRows>(std::move(paths), format, hints, std::move(*first));
 }
 
-ChainedRows::ChainedRows(std::vector<std::string> paths, CsvFormat format,
+ChainedRows::ChainedRows(std::vector<std::string> paths, CsvFormat format, CsvHints hints,
                          std::unique_ptr<RowReader> first)
     : paths_(std::move(paths)),
-      format_(format),
+      format_(std::move(format)),
+      hints_(std::move(hints)),
       columns_(first->columns()),
       rows_(std::move(first)) {
   format_.has_header = rows_->has_header();
-  format_.decimal = rows_->has_decimal_comma() ? ',' : '.';
 }
 
 Result<bool> ChainedRows::next() {
@@ -39,7 +39,7 @@ double ChainedRows::progress() const {
 
 Status ChainedRows::open_next_file() {
   const std::string& path = paths_[file_ + 1];
-  auto rows = open_rows(path, format_);
+  auto rows = open_rows(path, format_, hints_);
   if (!rows) return fail(rows.error());
   if (const std::vector<std::string>& own = (*rows)->columns(); own != columns_) {
     const auto [found, expected] = std::ranges::mismatch(own, columns_);

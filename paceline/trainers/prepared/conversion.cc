@@ -145,6 +145,28 @@ Result<std::unique_ptr<RowReader>> open_targets(const std::string& path) {
               "save one target for each row. For one-hot labels, save labels.argmax(1)", path);
 }
 
+Result<CsvFormat> format_of_options(const store::RunSpec::Data& data) {
+  CsvFormat format{.has_header = data.header,
+                   .date_order = date_order_named(data.date_order),
+                   .encoding = data.encoding};
+  const std::string separator = data.separator == "tab" ? "\t" : data.separator;
+  if (separator.size() > 1 || separator.find_first_not_of(",;\t| ") != separator.npos) {
+    return invalid(cat(quoted_cell(separator), " cannot separate cells"),
+                   "use ',', ';', '|', ' ' or tab", "data.separator");
+  }
+  if (!data.decimal.empty() && data.decimal != "." && data.decimal != ",") {
+    return invalid(cat(quoted_cell(data.decimal), " is not a decimal mark"), "use '.' or ','",
+                   "data.decimal");
+  }
+  if (!data.date_order.empty() && !format.date_order) {
+    return invalid(cat(quoted_cell(data.date_order), " is not an order of day and month"),
+                   "use dmy or mdy", "data.date_order");
+  }
+  if (!separator.empty()) format.separator = separator.front();
+  if (!data.decimal.empty()) format.decimal = data.decimal.front();
+  return format;
+}
+
 std::vector<std::string> list_of_names(const std::string& text) {
   std::vector<std::string> names;
   for (const std::string_view name : split(text, ',')) {

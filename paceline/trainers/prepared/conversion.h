@@ -70,7 +70,7 @@ struct Input {
 // Returns the training input, and then the validation input if the user has named one.
 Result<std::vector<Input>> inputs_of(const Conversion& conversion);
 
-// The user's validation data keeps all its rows, so that the score hides no large error.
+// Only a schema of version 1 bounds its target. A run that resumes with it needs the same rows.
 TargetEncoder::Outliers outliers_of(const Conversion& conversion, const Input& input);
 
 // Opens a .npy file with one target for each sample.

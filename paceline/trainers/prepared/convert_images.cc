@@ -11,6 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/trainers/prepared/conversion.h"
 #include "paceline/trainers/prepared/image_source.h"
+#include "paceline/trainers/tabular/decoding.h"
 
 namespace paceline::trainers {
 namespace {
@@ -24,7 +25,7 @@ struct LabeledImages {
 
 // ---- labels from folders ----
 
-Result<std::vector<std::string>> classes_of(const LabeledImages& set) {
+Result<std::vector<std::string>> classes_of(const LabeledImages& set, const std::string& encoding) {
   std::vector<std::string> classes;
   for (std::uint64_t i = 0; i < set.images->size(); ++i) {
     const auto below =
@@ -33,7 +34,9 @@ Result<std::vector<std::string>> classes_of(const LabeledImages& set) {
       return fail(Code::Corruption, "this image is in no class",
                   "give a folder with one subfolder for each class", set.images->name(i));
     }
-    classes.push_back(as_utf8(below.begin()->string()));
+    const auto name = decode_text(below.begin()->string(), encoding, set.images->name(i));
+    if (!name) return fail(name.error());
+    classes.push_back(*name);
   }
   return classes;
 }
@@ -74,7 +77,7 @@ Status label_by_folders(const Conversion& conversion, std::span<LabeledImages> s
   std::vector<std::vector<std::string>> classes;  // [sets, images]
   std::set<std::string> distinct;
   for (const LabeledImages& set : sets) {
-    auto own = classes_of(set);
+    auto own = classes_of(set, conversion.data.encoding);
     if (!own) return fail(own.error());
     distinct.insert(own->begin(), own->end());
     classes.push_back(std::move(*own));
@@ -123,7 +126,7 @@ Status profile_targets(const store::RunSpec::Data& data, std::span<const Labeled
                        Manifest& manifest) {
   manifest.schema.missing = list_of_names(data.missing);
   const CellReader cells(manifest.schema.missing);
-  TargetProfile profile({"target"}, target_type(data.task), {.clips_outliers = data.clip_outliers});
+  TargetProfile profile({"target"}, target_type(data.task));
   for (const LabeledImages& set : sets) {
     Splitter splitter = set.input.splitter;
     const Status read = for_each_target(set, [&](const RowReader& rows) {
@@ -196,7 +199,7 @@ Status note_corrupt(std::span<const Error> errors, std::uint64_t images, Manifes
     return fail(first);
   }
   for (const Error& error : errors.first(std::min(errors.size(), kMaxNamed)))
-    manifest.notes.push_back({as_utf8(error.where), as_utf8(cat("left out: ", error.what)), true});
+    manifest.notes.push_back({error.where, cat("left out: ", error.what), true});
   return {};
 }
 

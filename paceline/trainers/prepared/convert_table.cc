@@ -51,22 +51,6 @@ Status for_each_row(const Conversion& conversion, Input input, LabeledRows& tabl
 
 // ---- opening ----
 
-Result<CsvFormat> format_of_options(const store::RunSpec::Data& data) {
-  CsvFormat format{.has_header = data.header};
-  const std::string separator = data.separator == "tab" ? "\t" : data.separator;
-  if (separator.size() > 1 || separator.find_first_not_of(",;\t| ") != separator.npos) {
-    return invalid(cat(quoted_cell(separator), " cannot separate cells"),
-                   "use ',', ';', '|', ' ' or tab", "data.separator");
-  }
-  if (!data.decimal.empty() && data.decimal != "." && data.decimal != ",") {
-    return invalid(cat(quoted_cell(data.decimal), " is not a decimal mark"), "use '.' or ','",
-                   "data.decimal");
-  }
-  if (!separator.empty()) format.separator = separator.front();
-  if (!data.decimal.empty()) format.decimal = data.decimal.front();
-  return format;
-}
-
 // Returns all columns that the options name.
 std::vector<std::string> named_columns(const store::RunSpec::Data& data) {
   std::vector<std::string> names =
@@ -147,7 +131,8 @@ class TableProfile {
                 .format = format,
                 .missing = list_of_names(data.missing)},
         cells_(schema_.missing),
-        target_(schema_.target, target_type(data.task), options_) {
+        target_(schema_.target, target_type(data.task)) {
+    schema_.format.encoding = CsvFormat{}.encoding;  // A further file names its own.
     const RowReader& rows = *table.rows;
     const auto named_in = [&](const std::string& list) {
       const auto positions = find_columns(rows, list_of_names(list), {}).value();
@@ -178,8 +163,9 @@ class TableProfile {
   void add(const LabeledRows& table, Split split) {
     const Cell target = cells_.read(table.target_rows(), table.target);
     target_.add(table.target_rows(), table.target, target, split == Split::Train);
-    if (split != Split::Train || target.kind == Cell::Kind::Missing) return;
-    for (FeatureProfile& feature : features_) feature.add(*table.rows, cells_);
+    const bool is_used = split == Split::Train && target.kind != Cell::Kind::Missing;
+    for (FeatureProfile& feature : features_)
+      is_used ? feature.add(*table.rows, cells_) : feature.add_unused(*table.rows);
   }
 
   Result<Manifest> decide() const {
@@ -187,9 +173,10 @@ class TableProfile {
     const auto target = target_.decide(manifest.schema);
     if (!target) return fail(target.error());
     manifest.notes.push_back(*target);
+    const bool is_sorted_by_target = target_.is_sorted();
     for (const FeatureProfile& feature : features_) {
-      auto [column, note] = feature.decide();
-      if (column) manifest.schema.features.push_back(std::move(*column));
+      auto [columns, note] = feature.decide(is_sorted_by_target);
+      std::ranges::move(columns, std::back_inserter(manifest.schema.features));
       manifest.notes.push_back(std::move(note));
     }
     if (schema_.has_decimal_comma && !schema_.format.decimal)
@@ -299,7 +286,7 @@ Status encode_rows(const Conversion& conversion, const Input& input, const CsvFo
         const auto target = targets.encode(table->target_rows(), table->target);
         if (!target) return fail(target.error());
         if (!*target) return {};
-        features->encode(*table->rows, codes);
+        if (auto ok = features->encode(*table->rows, codes); !ok) return ok;
         return writers.add(split, table->rows->file(), codes, **target);
       });
   const std::string_view prefix = input.is_validation ? "in the validation data, " : "";
@@ -313,9 +300,8 @@ Status encode_rows(const Conversion& conversion, const Input& input, const CsvFo
 Result<Manifest> convert_table(const Conversion& conversion) {
   const auto inputs = inputs_of(conversion);
   if (!inputs) return fail(inputs.error());
-  auto format = format_of_options(conversion.data);
+  const auto format = format_of_options(conversion.data);
   if (!format) return fail(format.error());
-  if (conversion.schema && *format == CsvFormat{}) format = conversion.schema->format;
   auto first = conversion.schema ? count_rows(conversion, inputs->front(), *format)
                                  : profile_table(conversion, *inputs, *format);
   if (!first) return fail(first.error());
@@ -324,10 +310,7 @@ Result<Manifest> convert_table(const Conversion& conversion) {
   for (const Input& input : *inputs) {
     // The second pass must read the training file as the first one did.
     CsvFormat own = *format;
-    if (!conversion.schema && !input.is_validation) {
-      own.has_header = manifest.schema.has_header;
-      own.decimal = manifest.schema.has_decimal_comma ? ',' : '.';
-    }
+    if (!conversion.schema && !input.is_validation) own.has_header = manifest.schema.has_header;
     if (auto ok = encode_rows(conversion, input, own, manifest, writers); !ok)
       return fail(ok.error());
   }

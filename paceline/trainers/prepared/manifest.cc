@@ -20,7 +20,11 @@ using Json = nlohmann::ordered_json;
 // Append a migration whenever the keys or the meaning of the files change (CONTRIBUTING.md).
 const store::StoredFormat<Json>& manifest_format() {
   static const store::StoredFormat<Json> kFormat{
-      .subject = "this prepared data", .oldest = 2, .migrations = {}};
+      .subject = "this prepared data",
+      .oldest = 2,
+      .migrations = {
+          [](Json&) {},  // 3: a schema may have a version and dates.
+      }};
   return kFormat;
 }
 

@@ -94,9 +94,9 @@ void warn_of_cells(const RowEncoder& encoder, const Warn& warn) {
     warn(cat("such cells are also in ", counted(notes.size() - kMaxNamed, "other column")));
 }
 
-Status predict_rows(const Schema& schema, const std::string& path, Batcher& batcher,
-                    const Warn& warn) {
-  const auto opened = open_rows(path, schema.format, csv_hints(schema));
+Status predict_rows(const Schema& schema, const std::string& path, const CsvFormat& format,
+                    Batcher& batcher, const Warn& warn) {
+  const auto opened = open_rows(path, format, csv_hints(schema));
   if (!opened) return fail(opened.error());
   RowReader& rows = **opened;
   auto encoder = RowEncoder::bind(schema, rows, path);
@@ -109,10 +109,9 @@ Status predict_rows(const Schema& schema, const std::string& path, Batcher& batc
   std::vector<float> inputs(batcher.width());
   while (true) {
     const auto has_row = rows.next();
-    if (!has_row)
-      return batcher.flush().and_then([&]() -> Status { return fail(has_row.error()); });
-    if (!*has_row) break;
-    encoder->encode(rows, codes);
+    if (has_row && !*has_row) break;
+    Status encoded = has_row ? encoder->encode(rows, codes) : fail(has_row.error());
+    if (!encoded) return batcher.flush().and_then([&] { return encoded; });
     expand(schema.features, codes.data(), inputs.data());
     if (auto ok = batcher.add(inputs, rows.place(), false); !ok) return ok;
   }
@@ -147,10 +146,10 @@ Status predict_images(const ImageInputs& inputs, const std::string& path, Batche
 }  // namespace
 
 Status predict(const Schema& schema, const Predictor& model, const std::string& path,
-               const Take& take, const Warn& warn) {
+               const CsvFormat& format, const Take& take, const Warn& warn) {
   Batcher batcher(schema, model, take);
   return schema.image ? predict_images(*schema.image, path, batcher, warn)
-                      : predict_rows(schema, path, batcher, warn);
+                      : predict_rows(schema, path, format, batcher, warn);
 }
 
 }  // namespace paceline::trainers

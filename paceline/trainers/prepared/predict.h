@@ -21,7 +21,7 @@ struct Prediction {
 // imputed, and of corrupt image files. Such a file gets no prediction, and causes an error at the
 // end.
 Status predict(const Schema& schema, const Predictor& model, const std::string& path,
-               const std::function<Status(const Prediction&)>& take,
+               const CsvFormat& format, const std::function<Status(const Prediction&)>& take,
                const std::function<void(const std::string&)>& warn);
 
 }  // namespace paceline::trainers

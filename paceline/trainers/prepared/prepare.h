@@ -41,6 +41,9 @@ Result<PreparedData> find_parts(const std::filesystem::path& folder);
 // each other, up to cluster.join_timeout.
 Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_progress);
 
+// Returns what the keys say about the format of CSV files.
+Result<CsvFormat> format_of_options(const store::RunSpec::Data& data);
+
 // Returns "table" or "images" for the user's files, by their form. `wants_images` settles the case
 // of a float array with three dimensions.
 std::string kind_of_files(const std::string& path, bool wants_images);

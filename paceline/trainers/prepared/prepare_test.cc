@@ -116,7 +116,8 @@ TEST_F(Prepare, SaysWhatBecomesOfEachKindOfColumn) {
   EXPECT_EQ(fate([](int i) { return i == 9 ? "1e30" : cat(i % 5); }),
             "number; 1 outlier clipped, such as '1e30' at t.csv:11");
 
-  EXPECT_THAT(fate([](int i) { return cat(1000 + 7 * i); }), StartsWith("left out: a row counter"));
+  EXPECT_EQ(fate([](int i) { return cat(1000 + 7 * i); }), "number");
+  EXPECT_EQ(fate([](int i) { return cat(1850 + i); }), "number");
   EXPECT_THAT(fate([](int i) { return cat(i * 37 % 200); }), StartsWith("left out: a row counter"));
   EXPECT_THAT(fate([](int i) { return cat("name ", i); }),
               StartsWith("left out: texts that rarely"));
@@ -125,6 +126,52 @@ TEST_F(Prepare, SaysWhatBecomesOfEachKindOfColumn) {
   EXPECT_EQ(fate([](int) { return "7"; }), "left out: constant");
   EXPECT_EQ(fate([](int) { return "same"; }), "left out: constant");
   EXPECT_EQ(fate([](int) { return ""; }), "left out: empty");
+}
+
+TEST_F(Prepare, ARowNumberDoesNotRevealTheTargetOfASortedFile) {
+  const auto fate_from = [&](int first, const Line& target) {
+    return note(load(table("x,z,y", 150,
+                           [&](int i) { return cat(first + i, ",", i % 7, ",", target(i)); })),
+                "x");
+  };
+  const Line species = [](int i) { return i < 50 ? "oak" : i < 100 ? "ash" : "elm"; };
+  const Line rising = [](int i) { return cat(i * 0.5); };
+  EXPECT_THAT(fate_from(1, species), StartsWith("left out: a row counter"));
+  EXPECT_THAT(fate_from(5001, species), StartsWith("left out: a row counter"));
+  EXPECT_THAT(fate_from(5001, rising), StartsWith("left out: a row counter"));
+  EXPECT_EQ(fate_from(1850, rising), "number");
+  EXPECT_EQ(fate_from(40, [](int i) { return cat(i * 0.5 + i % 3); }), "number");
+  spec_.data.validation = 0.7;
+  EXPECT_THAT(fate_from(1, species), StartsWith("left out: a row counter"));
+}
+
+TEST_F(Prepare, KeepsEachCategoryThatRepeats) {
+  const PreparedData data =
+      load(table("x,y", 3000, [](int i) { return cat("shop", i / 10, ",", i % 2); }));
+  EXPECT_EQ(note(data, "x"), "300 categories");
+}
+
+TEST_F(Prepare, ADateGivesItsTimeItsSeasonAndItsWeekday) {
+  spec_.data.validation_path = write("v.csv", "x,y\n29.01.2024,0\n");
+  const PreparedData data =
+      load(table("x,y", 28, [](int i) { return cat("2024-01-", i + 1, ",", i % 2); }));
+  const std::vector<Column>& features = data.manifest.schema.features;
+  ASSERT_EQ(features.size(), 4U);
+  const std::vector<float> row = samples(data, data.manifest.validation).at(0);
+  EXPECT_NEAR(features[0].restored(row[0]), 1'706'486'400, 1);  // date -ud 2024-01-29 +%s
+  EXPECT_EQ(features[3].categories.at(1), "Mon");
+  EXPECT_THAT(std::vector(row.begin() + 3, row.end() - 1), ElementsAre(0, 1, 0, 0, 0, 0, 0));
+}
+
+TEST_F(Prepare, OnlyAColumnInUseMustBeUnambiguous) {
+  const std::string text = table("d;n;x;y", 30, [](int i) {
+    return cat("1/", 2 + i % 3, "/2024;", 1 + i % 2, ".200;", i % 7, ";", i % 2);
+  });
+  EXPECT_THAT(error(text), HasSubstr("t.csv:2: the date '1/2/2024'"));
+  spec_.data.ignore = "d";
+  EXPECT_THAT(error(text), HasSubstr("t.csv:2: the mark in '1.200'"));
+  spec_.data.ignore = "d,n";
+  EXPECT_EQ(error(text), "");
 }
 
 TEST_F(Prepare, AnOptionOverridesEachGuess) {
@@ -139,7 +186,7 @@ TEST_F(Prepare, AnOptionOverridesEachGuess) {
   spec_.data.categorical = "x";
   spec_.data.max_categories = 3;
   EXPECT_EQ(fate([](int i) { return cat(std::min(i % 8, 4)); }),
-            "3 categories; 50 rare or unseen values");
+            "3 categories, the limit of data.max_categories; 50 rare or unseen values");
   spec_.data.categorical.clear();
   spec_.data.ignore = "x";
   EXPECT_EQ(fate([](int i) { return cat(i % 5); }), "left out by --ignore");
@@ -175,10 +222,10 @@ TEST_F(Prepare, CountsTheRowsThatItLeavesOut) {
                : i == 4 ? "1e9"
                         : cat(i * 0.5));
   }));
-  EXPECT_EQ(data.manifest.partitions[0].rows + data.manifest.validation.rows, 196U);
-  EXPECT_THAT(note(data, "y"), AllOf(HasSubstr("2 rows left out without a label"),
-                                     HasSubstr("'tbd' at t.csv:5"), HasSubstr("'1e9' at t.csv:6")));
-  EXPECT_NEAR(data.manifest.schema.target.scale, 29, 2);
+  EXPECT_EQ(data.manifest.partitions[0].rows + data.manifest.validation.rows, 197U);
+  EXPECT_THAT(note(data, "y"),
+              AllOf(HasSubstr("2 rows left out without a label"), HasSubstr("'tbd' at t.csv:5")));
+  EXPECT_EQ(data.manifest.schema.target.high, Column{}.high);
   spec_.data.validation_path = write("v.csv", "x,y\n1,1e9\n1,2\n");
   EXPECT_EQ(prepared().value().manifest.validation.rows, 2U);
 }

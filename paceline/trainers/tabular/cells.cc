@@ -1,6 +1,7 @@
 #include "paceline/trainers/tabular/cells.h"
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <utility>
 
@@ -40,12 +41,16 @@ std::string category_of(const RowReader& rows, std::size_t column, const Cell& c
   return is_integer ? cat(static_cast<std::int64_t>(cell.number)) : to_text(cell.number);
 }
 
+std::string weekday_category(double weekday) {
+  constexpr std::array kNames{"Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"};
+  return kNames.at(static_cast<std::size_t>(weekday));
+}
+
 void CellCount::add(const RowReader& rows, std::size_t column) {
   if (count++ > 0) return;
   const std::string place = rows.place();
   // Without its folder, the place is short and reads the same on all machines.
-  example =
-      cat(quoted_cell(rows.text(column)), " at ", as_utf8(place.substr(place.rfind('/') + 1)));
+  example = cat(quoted_cell(rows.text(column)), " at ", place.substr(place.rfind('/') + 1));
 }
 
 }  // namespace paceline::trainers

@@ -32,6 +32,9 @@ class CellReader {
 // missing cell is the empty text.
 std::string category_of(const RowReader& rows, std::size_t column, const Cell& cell);
 
+// Returns the category of a DatePart::Weekday, such as "Mon".
+std::string weekday_category(double weekday);
+
 // Counts cells of one kind, and remembers the first one for a message.
 struct CellCount {
   std::uint64_t count = 0;

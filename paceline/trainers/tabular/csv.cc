@@ -1,13 +1,14 @@
-// Reads a CSV file whose format is unknown. Its first records show the separator, the decimal mark
-// and whether it has a header.
+// Reads a CSV file whose format is unknown. Its first records show the separator, the notation
+// and whether it has a title and a header.
 
 #include <algorithm>
-#include <cmath>
 #include <map>
 #include <utility>
 
 #include "paceline/base/text.h"
 #include "paceline/trainers/tabular/csv_records.h"
+#include "paceline/trainers/tabular/decoding.h"
+#include "paceline/trainers/tabular/notation.h"
 #include "paceline/trainers/tabular/row_reader.h"
 
 namespace paceline::trainers {
@@ -15,18 +16,17 @@ namespace {
 
 using Cells = std::vector<std::vector<std::string>>;  // [rows, columns]
 
-// The first bytes of a file, without a byte order mark.
+// The first bytes of a file.
 struct Head {
   std::string text;
   bool is_whole = false;  // The file has no more bytes.
 };
 
-Result<Head> read_head(ByteStream& bytes, const std::string& name) {
+Result<Head> read_head(ByteStream& bytes) {
   constexpr std::size_t kChunkBytes = 1U << 14U;
   constexpr std::size_t kUsualBytes = 1U << 20U;
   constexpr std::size_t kMaxBytes = 1U << 25U;
   constexpr std::ptrdiff_t kMinLineEnds = 6;
-  constexpr std::string_view kByteOrderMark = "\xEF\xBB\xBF";
   Head head;
   std::string chunk(kChunkBytes, '\0');
   std::ptrdiff_t line_ends = 0;
@@ -39,8 +39,6 @@ Result<Head> read_head(ByteStream& bytes, const std::string& name) {
     head.text += more;
     head.is_whole = more.empty();
   }
-  if (auto ok = check_is_text(head.text, name); !ok) return fail(ok.error());
-  if (head.text.starts_with(kByteOrderMark)) head.text.erase(0, kByteOrderMark.size());
   return head;
 }
 
@@ -57,74 +55,61 @@ ByteStream stream_from(const Head& head, ByteStream rest) {
   return {read, std::move(rest.progress)};
 }
 
+// Returns the file as UTF-8.
+Result<ByteStream> open_text(ByteStream bytes, const std::string& encoding,
+                             const std::string& name) {
+  const auto head = read_head(bytes);
+  if (!head) return fail(head.error());
+  // Other encodings may have zero bytes.
+  if (auto ok = encoding == CsvFormat{}.encoding ? check_is_text(head->text, name) : Status{}; !ok)
+    return fail(ok.error());
+  return decode_stream(stream_from(*head, std::move(bytes)), encoding, name);
+}
+
+// Removes a byte order mark, and empties Excel's first line "sep=;". Returns that separator.
+std::optional<char> take_preamble(std::string& text) {
+  constexpr std::string_view kByteOrderMark = "\xEF\xBB\xBF";
+  constexpr std::string_view kKey = "sep=";
+  if (text.starts_with(kByteOrderMark)) text.erase(0, kByteOrderMark.size());
+  if (!text.starts_with(kKey) || text.find_first_of("\r\n") != kKey.size() + 1) return std::nullopt;
+  const char separator = text[kKey.size()];
+  text.erase(0, kKey.size() + 1);
+  return separator;
+}
+
+constexpr std::size_t kSampleRecords = 1000;
+constexpr std::size_t kNotationCells = 50'000;
+
+Cells records_of(const Head& head, char separator, std::size_t max_records) {
+  CsvRecords records(stream_from(head, {}), {}, separator);
+  Cells found;
+  for (CsvRecord record; found.size() <= max_records && records.read(record).value_or(false);) {
+    if (!record.is_blank) found.push_back(record.cells());
+  }
+  if (!head.is_whole && found.size() > 1) found.pop_back();  // It may be cut off.
+  return found;
+}
+
 // The first rows of a file, as one separator divides them.
 struct Sample {
   Cells rows = {{}};       // Only the rows with as many cells as the first one.
   bool is_regular = true;  // No row was left out.
+  std::size_t titles = 0;  // Records above the header.
 
   std::size_t width() const { return rows.front().size(); }
 };
 
-Sample sample_of(const Head& head, char separator) {
-  constexpr std::size_t kMaxRecords = 1000;
-  CsvRecords records(stream_from(head, {}), {}, separator);
-  std::vector<CsvRecord> found;
-  for (CsvRecord record; found.size() <= kMaxRecords && records.read(record).value_or(false);) {
-    if (!record.is_blank) found.push_back(record);
-  }
-  if (!head.is_whole && found.size() > 1) found.pop_back();  // It may be cut off.
-  Sample sample;
-  for (const CsvRecord& record : found) {
-    if (&record == &found.front()) {
-      sample.rows = {record.cells()};
-    } else if (record.size() == sample.width()) {
-      sample.rows.push_back(record.cells());
+Sample sample_below(const Cells& records, std::size_t titles) {
+  Sample sample{.titles = titles};
+  if (titles < records.size()) sample.rows = {records[titles]};
+  for (std::size_t i = titles + 1; i < records.size(); ++i) {
+    if (records[i].size() == sample.width()) {
+      sample.rows.push_back(records[i]);
     } else {
       sample.is_regular = false;
     }
   }
   return sample;
-}
-
-// A comma may also be a decimal mark, and a space a part of a text. So these two come last.
-char guess_separator(const Head& head) {
-  char widest = ',';
-  std::size_t max_width = 1;
-  for (const char separator : {'\t', ';', '|', ','}) {
-    const Sample sample = sample_of(head, separator);
-    if (sample.width() > 1 && sample.is_regular) return separator;
-    if (sample.width() > max_width) widest = separator;
-    max_width = std::max(max_width, sample.width());
-  }
-  if (max_width > 1) return widest;
-  const Sample sample = sample_of(head, ' ');
-  const auto is_number = [](const std::string& cell) { return parse_double(cell).has_value(); };
-  const bool has_numbers = std::ranges::any_of(sample.rows.back(), is_number);
-  return sample.width() > 1 && sample.is_regular && has_numbers ? ' ' : ',';
-}
-
-// "1,5" and "1,234.5" show the decimal mark, but "1,234" could mean two things. In a column that
-// also has integers such as "950", its mark separates thousands.
-char guess_decimal(const Cells& rows, char separator, const CsvHints& hints) {
-  std::ptrdiff_t for_comma = 0;  // The cells that need a comma, minus those that need a point.
-  std::optional<char> doubtful;
-  for (std::size_t column = 0; column < rows.front().size(); ++column) {
-    std::optional<char> mark;
-    bool has_integers = false;
-    for (const auto& row : rows) {
-      const auto with_point = parse_csv_number(row[column], '.');
-      const auto with_comma = parse_csv_number(row[column], ',');
-      for_comma += (with_comma ? 1 : 0) - (with_point ? 1 : 0);
-      if (!with_point || !with_comma || std::isnan(*with_point)) continue;
-      if (with_point == with_comma) has_integers = true;
-      if (with_point != with_comma) mark = row[column].find(',') == std::string::npos ? '.' : ',';
-    }
-    if (mark && has_integers) doubtful = *mark == ',' ? '.' : ',';
-    if (mark && !doubtful) doubtful = mark;
-  }
-  if (for_comma != 0) return for_comma > 0 ? ',' : '.';
-  if (hints.has_decimal_comma) return *hints.has_decimal_comma ? ',' : '.';
-  return separator == ';' ? doubtful.value_or('.') : '.';
 }
 
 // pandas calls the columns of an array 0, 1, 2 and so on, perhaps beside an index and a target.
@@ -138,11 +123,9 @@ bool counts_columns(const std::vector<std::string>& first) {
 
 // A text above a column of numbers is a name. A number there is a value, and so is a text that the
 // column repeats.
-bool guess_header(const Cells& rows, char decimal, const CsvHints& hints) {
+bool guess_header(const Cells& rows, const Notation& notation, const CsvHints& hints) {
   const std::vector<std::string>& first = rows.front();
-  const auto is_number = [&](const std::string& cell) {
-    return parse_csv_number(cell, decimal).has_value();
-  };
+  const auto is_number = [&](const std::string& cell) { return notation.number(cell).has_value(); };
   for (const std::string& name : hints.names) {
     if (!name.empty() && !is_number(name) && std::ranges::count(first, name) > 0) return true;
   }
@@ -150,13 +133,15 @@ bool guess_header(const Cells& rows, char decimal, const CsvHints& hints) {
   for (std::size_t column = 0; column < first.size(); ++column) {
     std::size_t numbers = 0;
     bool is_repeated = false;
+    bool has_dates = false;
     for (const auto& row : std::span(rows).subspan(1)) {
       if (is_number(row[column])) ++numbers;
+      has_dates = has_dates || (!hints.is_version_1 && notation.date(row[column]));
       is_repeated = is_repeated || row[column] == first[column];
     }
     const std::string& cell = first[column];
     const bool may_be_missing = cell.empty() || cell == "?" || cell == "NA";
-    if (is_number(cell) || (is_repeated && !cell.empty())) {
+    if (is_number(cell) || (has_dates && notation.date(cell)) || (is_repeated && !cell.empty())) {
       has_value = true;
     } else if (!may_be_missing && 2 * numbers >= rows.size()) {
       return true;
@@ -166,12 +151,59 @@ bool guess_header(const Cells& rows, char decimal, const CsvHints& hints) {
   return !has_value && hints.has_header;
 }
 
+// A line of a title has fewer cells than the table, or it fills only its first cell.
+std::size_t count_titles(const Cells& records) {
+  constexpr std::ptrdiff_t kMaxTitles = 20;
+  if (records.empty() || records.back().size() < 2) return 0;
+  const auto is_title = [&](const std::vector<std::string>& cells) {
+    return cells.size() < records.back().size() ||
+           std::all_of(cells.begin() + 1, cells.end(), std::mem_fn(&std::string::empty));
+  };
+  const auto titles = std::ranges::find_if_not(records, is_title) - records.begin();
+  return titles <= kMaxTitles ? static_cast<std::size_t>(titles) : 0;
+}
+
+// A title needs a header below it. Otherwise it may be a row with empty cells.
+Sample sample_of(const Head& head, char separator, const CsvFormat& given, const CsvHints& hints) {
+  const Cells records = records_of(head, separator, kSampleRecords);
+  const bool may_have_title = !hints.is_version_1 && given.has_header != false && separator != ' ';
+  if (const std::size_t titles = may_have_title ? count_titles(records) : 0; titles > 0) {
+    Sample sample = sample_below(records, titles);
+    const Notation notation(sample.rows, separator, given, hints);
+    if (sample.rows.size() > 1 &&
+        guess_header(sample.rows, notation, {.names = hints.names, .has_header = false}))
+      return sample;
+  }
+  return sample_below(records, 0);
+}
+
+// A comma may also be a decimal mark, and a space a part of a text. So these two come last.
+char guess_separator(const Head& head, const CsvFormat& given, const CsvHints& hints) {
+  if (const auto earlier = hints.training.separator) {
+    const Sample sample = sample_of(head, *earlier, given, hints);
+    if (hints.is_version_1 || (sample.width() > 1 && sample.is_regular)) return *earlier;
+  }
+  char widest = ',';
+  std::size_t max_width = 1;
+  for (const char separator : {'\t', ';', '|', ','}) {
+    const Sample sample = sample_of(head, separator, given, hints);
+    if (sample.width() > 1 && sample.is_regular) return separator;
+    if (sample.width() > max_width) widest = separator;
+    max_width = std::max(max_width, sample.width());
+  }
+  if (max_width > 1) return widest;
+  const Sample sample = sample_of(head, ' ', given, hints);
+  const auto is_number = [](const std::string& cell) { return parse_double(cell).has_value(); };
+  const bool has_numbers = std::ranges::any_of(sample.rows.back(), is_number);
+  if (sample.width() > 1 && sample.is_regular && has_numbers) return ' ';
+  return hints.training.separator.value_or(',');
+}
+
 // As in pandas, the second column "x" is called "x.1".
 std::vector<std::string> distinct_names(const std::vector<std::string>& header) {
   std::vector<std::string> names;
   std::map<std::string, std::size_t> repeats;
-  for (const std::string& cell : header) {
-    const std::string given = as_utf8(cell);
+  for (const std::string& given : header) {
     std::string name = given;
     while (!repeats.try_emplace(name, 0).second) name = cat(given, ".", ++repeats[given]);
     names.push_back(std::move(name));
@@ -181,17 +213,16 @@ std::vector<std::string> distinct_names(const std::vector<std::string>& header) 
 
 class CsvReader final : public RowReader {
  public:
-  // All members of the format are set.
-  CsvReader(CsvRecords records, const CsvFormat& format)
-      : records_(std::move(records)), format_(format) {}
+  CsvReader(CsvRecords records, bool has_header, const Notation& notation)
+      : records_(std::move(records)), has_header_(has_header), notation_(notation) {}
 
-  Status read_first_record() {
+  Status read_first_record(std::size_t titles) {
     do {
       const auto has_record = records_.read(record_);
       if (!has_record) return fail(has_record.error());
       if (!*has_record)
         return fail(Code::Corruption, "the file is empty", "check the path", records_.name());
-    } while (record_.is_blank);
+    } while (record_.is_blank || titles-- > 0);
     const std::vector<std::string> cells = record_.cells();
     if (cells.empty() || cells.size() > kMaxColumns)
       return fail(Code::Corruption, cat("expected 1 to ", kMaxColumns, " columns"),
@@ -203,8 +234,8 @@ class CsvReader final : public RowReader {
   }
 
   const std::vector<std::string>& columns() const override { return columns_; }
-  bool has_header() const override { return *format_.has_header; }
-  bool has_decimal_comma() const override { return format_.decimal == ','; }
+  bool has_header() const override { return has_header_; }
+  bool has_decimal_comma() const override { return notation_.has_decimal_comma(); }
 
   // An empty line is a row only in a table of one column.
   Result<bool> next() override {
@@ -221,19 +252,33 @@ class CsvReader final : public RowReader {
   }
 
   double progress() const override { return records_.progress(); }
-  std::string text(std::size_t column) const override { return as_utf8(record_.cell(column)); }
+  std::string text(std::size_t column) const override { return std::string(record_.cell(column)); }
   std::optional<double> number(std::size_t column) const override {
-    return parse_csv_number(record_.cell(column), *format_.decimal);
+    return notation_.number(record_.cell(column));
+  }
+  std::optional<double> date(std::size_t column) const override {
+    return notation_.date(record_.cell(column));
+  }
+  Status check_number(std::size_t column) const override {
+    return with_place(notation_.check_number(record_.cell(column)));
+  }
+  Status check_date(std::size_t column) const override {
+    return with_place(notation_.check_date(record_.cell(column)));
   }
   std::string place() const override { return cat(records_.name(), ":", record_.line); }
 
  private:
+  Status with_place(const Status& status) const {
+    return status ? status : fail_at(status.error(), place());
+  }
+
   Result<bool> next_record() {
     return std::exchange(is_record_unread_, false) ? true : records_.read(record_);
   }
 
   CsvRecords records_;
-  CsvFormat format_;
+  bool has_header_;
+  Notation notation_;
   std::vector<std::string> columns_;
   CsvRecord record_;
   bool is_record_unread_ = false;  // Without a header, the first record is the first row.
@@ -243,16 +288,25 @@ class CsvReader final : public RowReader {
 
 Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
                                             const CsvFormat& given, const CsvHints& hints) {
-  const auto head = read_head(bytes, name);
+  auto text = open_text(std::move(bytes), given.encoding, name);
+  if (!text) return fail(text.error());
+  auto head = read_head(*text);
   if (!head) return fail(head.error());
-  const char separator = given.separator ? *given.separator : guess_separator(*head);
-  const Cells rows = sample_of(*head, separator).rows;
-  const char decimal = given.decimal.value_or(guess_decimal(rows, separator, hints));
-  const CsvFormat format{given.has_header.value_or(guess_header(rows, decimal, hints)), separator,
-                         decimal};
+  CsvFormat format = given;
+  const std::optional<char> declared = take_preamble(head->text);
+  if (!format.separator) format.separator = declared;
+  if (!format.has_header) format.has_header = hints.training.has_header;
+  const char separator =
+      format.separator ? *format.separator : guess_separator(*head, format, hints);
+  const Sample sample = sample_of(*head, separator, format, hints);
+  // In a file that is sorted by date, the first day above 12 may come late.
+  const std::size_t more = std::max(kSampleRecords, kNotationCells / (sample.width() + 1));
+  const Notation notation(hints.is_version_1 ? sample.rows : records_of(*head, separator, more),
+                          separator, format, hints);
   auto reader = std::make_unique<CsvReader>(
-      CsvRecords(stream_from(*head, std::move(bytes)), std::move(name), separator), format);
-  if (auto ok = reader->read_first_record(); !ok) return fail(ok.error());
+      CsvRecords(stream_from(*head, std::move(*text)), std::move(name), separator),
+      format.has_header.value_or(guess_header(sample.rows, notation, hints)), notation);
+  if (auto ok = reader->read_first_record(sample.titles); !ok) return fail(ok.error());
   return reader;
 }
 

@@ -65,6 +65,25 @@ bool remove_thousands(std::string& number, char mark) {
   return true;
 }
 
+std::string_view without_unit(std::string_view cell) {
+  for (const std::string_view sign : {"$", "\u20AC", "\u00A3", "%"}) {
+    if (cell.starts_with(sign)) cell.remove_prefix(sign.size());
+    if (cell.ends_with(sign)) cell.remove_suffix(sign.size());
+  }
+  return trim(cell);
+}
+
+void replace_each(std::string& text, std::string_view from, std::string_view to) {
+  for (std::size_t at = text.find(from); at != text.npos; at = text.find(from, at))
+    text.replace(at, from.size(), to);
+}
+
+tl::unexpected<Error> row_too_long(std::string place) {
+  return fail(Code::Corruption,
+              cat("the row exceeds the limit of ", kMaxRecordBytes >> 20U, " MiB"),
+              "shorten its cells, or close its quote", std::move(place));
+}
+
 }  // namespace
 
 Status check_is_text(std::string_view start, const std::string& name) {
@@ -82,7 +101,7 @@ Status check_is_text(std::string_view start, const std::string& name) {
   if (name.ends_with(".xlsx") || name.ends_with(".xls"))
     return needs("an Excel file", with_pandas("read_excel"));
   if (start.starts_with("\xFF\xFE") || start.starts_with("\xFE\xFF"))
-    return needs("UTF-16", cat("convert it: iconv -f UTF-16 -t UTF-8 ", name, " > converted.csv"));
+    return needs("UTF-16", "add --set data.encoding=UTF-16");
   return needs("a binary file", "unpack it, or save it as CSV. Only gzip needs no unpacking");
 }
 
@@ -105,7 +124,8 @@ Result<std::optional<std::string_view>> CsvRecords::read_line() {
     const std::string_view rest = std::string_view(buffer_).substr(unread_);
     const std::string_view line(rest.begin(), std::ranges::find_if(rest, ends_line));
     const std::string_view end = rest.substr(line.size(), 2);
-    if (end.starts_with('\0') || line.size() > kMaxRecordBytes) {
+    if (line.size() > kMaxRecordBytes) return row_too_long(cat(name_, ":", lines_ + 1));
+    if (end.starts_with('\0')) {
       return fail(Code::Corruption, "expected a line of text", "save the table as CSV again",
                   cat(name_, ":", lines_ + 1));
     }
@@ -130,7 +150,8 @@ Result<bool> CsvRecords::read(CsvRecord& record) {
     if (!line) return fail(line.error());
     const bool is_open = quote == Quote::Open;
     if (!*line && !is_open) return false;
-    if (!*line || bytes > kMaxRecordBytes) break;
+    if (!*line) break;
+    if (bytes > kMaxRecordBytes) return row_too_long(cat(name_, ":", record.line));
     bytes += (*line)->size() + (is_open ? 1 : 0);
     record.is_blank = trim(**line).empty();
     quote = append_cells(record, **line, is_open, separator_);
@@ -155,14 +176,26 @@ std::optional<double> parse_csv_number(std::string_view cell, char decimal) {
   if (const auto plain = decimal == '.' ? parse_double(cell) : std::nullopt) return plain;
   const bool is_negative = cell.starts_with('-');
   if (is_negative || cell.starts_with('+')) cell.remove_prefix(1);
-  for (const std::string_view sign : {"$", "\u20AC", "\u00A3", "%"}) {
-    if (cell.starts_with(sign)) cell.remove_prefix(sign.size());
-    if (cell.ends_with(sign)) cell.remove_suffix(sign.size());
-  }
-  std::string number = cat(is_negative ? "-" : "", trim(cell));
+  std::string number = cat(is_negative ? "-" : "", without_unit(cell));
   if (!remove_thousands(number, decimal == '.' ? ',' : '.')) return std::nullopt;
   std::ranges::replace(number, ',', '.');
   return parse_double(number);
+}
+
+std::optional<double> parse_typeset_number(std::string_view cell, char decimal) {
+  constexpr std::size_t kMaxBytes = 64;
+  if (cell.size() > kMaxBytes || cell.find_first_of("0123456789") == cell.npos) return std::nullopt;
+  std::string text(cell);
+  replace_each(text, "\u2212", "-");
+  for (const std::string_view space : {"\u00A0", "\u202F", "\u2009", "\u2019", "'"})
+    replace_each(text, space, " ");
+  std::string_view rest = without_unit(trim(text));
+  const bool has_brackets = rest.starts_with('(') && rest.ends_with(')');
+  if (has_brackets) rest = trim(rest.substr(1, rest.size() - 2));
+  const bool has_minus = !has_brackets && rest.starts_with('-');
+  if (has_minus) rest.remove_prefix(1);
+  std::string number = cat(has_brackets || has_minus ? "-" : "", without_unit(rest));
+  return remove_thousands(number, ' ') ? parse_csv_number(number, decimal) : std::nullopt;
 }
 
 }  // namespace paceline::trainers

@@ -10,9 +10,11 @@
 namespace paceline::trainers {
 namespace csv_test {
 
+using ::testing::AllOf;
 using ::testing::HasSubstr;
 
-// Returns "names: row / row", with each number as #VALUE. An error replaces the rest.
+// Returns "names: row / row", with each number as #VALUE, and each date as @DAYS. An error replaces
+// the rest.
 std::string read_all(std::string_view text, std::size_t piece, const CsvFormat& format,
                      const CsvHints& hints) {
   const auto opened = read_csv(stream_of(text, piece), "t.csv", format, hints);
@@ -22,8 +24,15 @@ std::string read_all(std::string_view text, std::size_t piece, const CsvFormat& 
   Result<bool> has_row = rows.next();
   for (; has_row && *has_row; has_row = rows.next()) {
     std::vector<std::string> cells;
-    for (std::size_t i = 0; i < rows.columns().size(); ++i)
-      cells.push_back(rows.number(i) ? cat("#", *rows.number(i)) : rows.text(i));
+    for (std::size_t i = 0; i < rows.columns().size(); ++i) {
+      const Status is_clear = rows.check_number(i).and_then([&] { return rows.check_date(i); });
+      if (!is_clear) return to_string(is_clear.error());
+      if (const auto date = rows.date(i)) {
+        cells.push_back(cat("@", *date / 86400));
+      } else {
+        cells.push_back(rows.number(i) ? cat("#", *rows.number(i)) : rows.text(i));
+      }
+    }
     lines.push_back(join(cells, "~"));
   }
   return has_row ? cat(join(rows.columns(), "~"), ": ", join(lines, " / "))
@@ -41,7 +50,7 @@ TEST(Csv, ReadsWhatSpreadsheetsWrite) {
   EXPECT_EQ(read("\xEF\xBB\xBFy,x\r\n\"a,\"\"b\"\"\",1\r\n\r\n\"c\nd\",+2\r\n27\" C:\\n, 3"),
             "y~x: a,\"b\"~#1 / c\nd~#2 / 27\" C:\\n~#3");
   EXPECT_EQ(read("x,y\r1,\r\"\",2\r"), "x~y: #1~ / ~#2");
-  EXPECT_EQ(read("\n\nx,x,x.1\n1,2,caf\xE9\n"), "x~x.1~x.1.1: #1~#2~caf\xC3\xA9");
+  EXPECT_EQ(read("\n\nx,x,x.1\n1,2,caf\xC3\xA9\n"), "x~x.1~x.1.1: #1~#2~caf\xC3\xA9");
   EXPECT_EQ(read("x\n1\n\n2\n"), "x: #1 /  / #2");
 }
 
@@ -59,12 +68,72 @@ TEST(Csv, FindsTheSeparatorAndTheDecimalMark) {
 TEST(Csv, TellsThousandsFromDecimals) {
   EXPECT_EQ(read("x,y\n\"1,234\",\"-$1,234,567.5\"\n41%,\"12,34,567\"\n"),
             "x~y: #1234~#-1234567.5 / #41~12,34,567");
-  EXPECT_EQ(read("x;y\n950;a\n1.234;b\n"), "x~y: #950~a / #1234~b");
-  EXPECT_EQ(read("x;y\n950;a\n1,234;b\n"), "x~y: #950~a / #1234~b");
-  EXPECT_EQ(read("x;y\n1,250;a\n"), "x~y: #1.25~a");
-  EXPECT_EQ(read("x\ty\n1,250\ta\n", {}, {.has_decimal_comma = true}), "x~y: #1.25~a");
-  EXPECT_EQ(read("x\ty\n1.5\ta\n", {}, {.has_decimal_comma = true}), "x~y: #1.5~a");
+  for (const char* text :
+       {"x;y\n950;a\n1.234;b\n", "x;y\n950;a\n1,234;b\n", "x\ty\n1\ta\n1,234\tb\n"}) {
+    for (const bool had_comma : {false, true}) {
+      EXPECT_THAT(read(text, {}, {.had_decimal_comma = had_comma}),
+                  AllOf(HasSubstr("t.csv:3: the mark in '1"), HasSubstr("data.decimal")));
+    }
+  }
+  const CsvHints comma{.training = {.separator = ';', .decimal = ','}, .had_decimal_comma = true};
+  EXPECT_EQ(read("x;y\n1,250;a\n", {}, comma), "x~y: #1.25~a");
+  EXPECT_EQ(read("x\ty\n1.5\ta\n", {}, comma), "x~y: #1.5~a");
+  EXPECT_EQ(read("x,y\n5.200,a\n", {}, comma), "x~y: #5.2~a");
+  EXPECT_THAT(read("x,y\n\"5,200\",a\n", {}, {.had_decimal_comma = true}),
+              HasSubstr("data.decimal"));
   EXPECT_EQ(read("x,y\n\"1,234\",1\n", {.decimal = ','}), "x~y: #1.234~#1");
+}
+
+TEST(Csv, ReadsTypesetNumbers) {
+  EXPECT_EQ(read("x;y\n23 626,7;\u22121\n1\u00A0234\u00A0\u20AC;(8,5)\n12 34;(a)\n"),
+            "x~y: #23626.7~#-1 / #1234~#-8.5 / 12 34~(a)");
+  EXPECT_EQ(read("x,y\n\"($1,234.5)\",1'234.5\n"), "x~y: #-1234.5~#1234.5");
+  EXPECT_EQ(read("x,y\n(5),1\n", {}, {.names = {"x"}, .is_version_1 = true}), "x~y: (5)~#1");
+}
+
+TEST(Csv, SkipsWhatStandsAboveTheHeaderButNoRow) {
+  EXPECT_EQ(read("sep=,\r\nx;z,y\r\na;b,2\r\n"), "x;z~y: a;b~#2");
+  EXPECT_EQ(read("Sales report,,\n,,\nx,c,y\n1,a,2\n"), "x~c~y: #1~a~#2");
+  EXPECT_EQ(read("Sales, 2024\n\nx;c;y\n1;a;2\n"), "x~c~y: #1~a~#2");
+  EXPECT_EQ(read("5,,\n1,a,2\n3,b,4\n"), "0~1~2: #5~~ / #1~a~#2 / #3~b~#4");
+  EXPECT_THAT(read("Sales\nx,y\n1,2\n3\n4,5\n"), HasSubstr("t.csv:4: expected 2 cells"));
+}
+
+TEST(Csv, DecodesTheEncodingThatItIsGiven) {
+  EXPECT_EQ(read("x,y\n1,\x80\xE9\n", {.encoding = "windows-1252"}), "x~y: #1~\u20AC\u00E9");
+  EXPECT_EQ(read({"\xFF\xFEx\0\n\0\x16\x04", 8}, {.encoding = "UTF-16"}), "x: \u0416");
+  EXPECT_THAT(read("x\n", {.encoding = "klingon"}), HasSubstr("unknown encoding 'klingon'"));
+}
+
+TEST(Csv, TellsTheDayFromTheMonth) {
+  EXPECT_EQ(read("x\n01/02/1970\n13/01/1970\n"), "x: @31 / @12");
+  EXPECT_EQ(read("x\n01/02/1970\n01/13/1970\n"), "x: @1 / @12");
+  EXPECT_EQ(read("x\n01/02/1970\n", {.date_order = DateOrder::MonthFirst}), "x: @1");
+  EXPECT_THAT(read("x\n01/01/1970\n01/02/1970\n"),
+              AllOf(HasSubstr("t.csv:3: the date '01/02/1970'"), HasSubstr("data.date_order")));
+}
+
+TEST(Dates, AllSpellingsOfAMomentAgree) {
+  constexpr double kDay = 1'709'164'800;  // date -ud 2024-02-29 +%s
+  const auto parse = [](const char* text) { return parse_date(text, DateOrder::DayFirst); };
+  for (const char* text : {"2024-02-29", "2024/2/29", "29.02.2024", "29/2/24", "29 Feb 2024",
+                           "29-Feb-24", "February 29, 2024", "2024-02-29 12:00 AM"})
+    EXPECT_EQ(parse(text), kDay) << text;
+  for (const char* text :
+       {"2024-02-29T14:30:00Z", "29.02.2024 2:30 PM", "2024-02-29 14:30:00.0+02:00"})
+    EXPECT_EQ(parse(text), kDay + 14.5 * 3600) << text;
+  for (const char* text :
+       {"2023-02-29", "1.2.10", "2024-02-29 x", "2024.02", "10.1.12.3", "1 2 2024"})
+    EXPECT_EQ(parse(text), std::nullopt) << text;
+  EXPECT_EQ(part_of_date(kDay + 5, DatePart::Weekday), 3);
+  EXPECT_EQ(part_of_date(-1, DatePart::Weekday), 2);
+  EXPECT_NEAR(part_of_date(kDay, DatePart::FromJanuary) / 86400, 59, 1);
+  EXPECT_NEAR(part_of_date(kDay, DatePart::FromApril) / 86400, 32, 1);
+}
+
+TEST(Csv, ARowThatIsTooLongNamesTheLimit) {
+  EXPECT_THAT(read_all("x\n" + std::string(17U << 20U, 'a'), 1U << 20U, {.separator = ','}, {}),
+              HasSubstr("t.csv:2: the row exceeds the limit of 16 MiB"));
 }
 
 TEST(Csv, AStrayQuoteSwallowsNoRows) {
@@ -99,7 +168,10 @@ TEST(Csv, AnErrorNamesThePlaceAndTheWayOut) {
       {"x,y\n1,0,\n", "t.csv:2: expected 2 cells, as in the first line, got 3"},
       {"x,y\n1,\"a\n2,b\n", "t.csv:2: a quote is not closed"},
       {{"PAR1\x15\0", 6}, "pandas.read_parquet('t.csv').to_csv("},
-      {{"\xFF\xFEx\0", 4}, "iconv -f UTF-16"},
+      {{"\xFF\xFEx\0", 4}, "data.encoding=UTF-16"},
+      {"x,y\n1,a\n2,caf\xE9\n", "t.csv:3: the text is not UTF-8"},
+      {"x,y\n1,\xF4\x90\x80\x80\n", "data.encoding"},
+      {"x,y\n1,\xC3", "data.encoding"},
       {" \n", "t.csv: the file is empty"}};
   for (const auto& [text, message] : cases) EXPECT_THAT(read(text), HasSubstr(message));
 }

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 
 #include "paceline/base/text.h"
 
@@ -13,14 +14,16 @@ namespace {
 Result<std::vector<std::size_t>> find_by_position(const Schema& schema, std::size_t width,
                                                   const std::string& path) {
   const bool has_target_column = schema.target.index < schema.columns;
+  std::map<std::size_t, std::size_t> rank_of;  // The features of a date share their column.
+  for (const Column& feature : schema.features) rank_of.try_emplace(feature.index, rank_of.size());
   std::vector<std::size_t> positions;
   for (const Column& feature : schema.features) {
     if (width == schema.columns) {
       positions.push_back(feature.index);
     } else if (has_target_column && width + 1 == schema.columns) {
       positions.push_back(feature.index - (feature.index > schema.target.index ? 1 : 0));
-    } else if (width == schema.features.size()) {
-      positions.push_back(positions.size());
+    } else if (width == rank_of.size()) {
+      positions.push_back(rank_of[feature.index]);
     }
   }
   if (!positions.empty() && std::ranges::max(positions) < width) return positions;
@@ -43,9 +46,14 @@ std::vector<std::string> names_of(std::span<const Column> columns) {
 CsvHints csv_hints(const Schema& schema) {
   constexpr std::size_t kMaxNames = 100;
   const auto some = std::span(schema.features).first(std::min(schema.features.size(), kMaxNames));
-  return {.names = names_of(some),
+  std::vector<std::string> names = names_of(some);
+  if (schema.has_header && schema.target.index < schema.columns)
+    names.push_back(schema.target.name);
+  return {.names = std::move(names),
           .has_header = schema.has_header,
-          .has_decimal_comma = schema.has_decimal_comma};
+          .training = schema.format,
+          .had_decimal_comma = schema.has_decimal_comma,
+          .is_version_1 = schema.version == 1};
 }
 
 Result<std::vector<std::size_t>> find_columns(const RowReader& rows,
@@ -62,6 +70,7 @@ Result<std::vector<std::size_t>> find_columns(const RowReader& rows,
     found == position_of.end() ? absent.push_back(name) : positions.push_back(found->second);
   }
   if (absent.empty()) return positions;
+  absent.erase(std::unique(absent.begin(), absent.end()), absent.end());
 
   std::string fix = cat("the file's header has ", quoted_names(columns, 12));
   if (!rows.has_header()) {
@@ -93,12 +102,22 @@ Result<RowEncoder> RowEncoder::bind(const Schema& schema, const RowReader& rows,
   return encoder;
 }
 
+Cell RowEncoder::read_cell(const RowReader& rows, const Feature& feature) const {
+  const Cell cell = cells_.read(rows, feature.position);
+  const std::optional<DatePart> part = feature.column->date_part;
+  if (!part || cell.kind == Cell::Kind::Missing) return cell;
+  const std::optional<double> date = rows.date(feature.position);
+  return date ? Cell{Cell::Kind::Number, part_of_date(*date, *part)} : Cell{Cell::Kind::Text};
+}
+
 float RowEncoder::code_of(const RowReader& rows, Feature& feature) const {
   const Column& column = *feature.column;
-  const Cell cell = cells_.read(rows, feature.position);
+  const Cell cell = read_cell(rows, feature);
   if (cell.kind == Cell::Kind::Missing) ++feature.missing;
   if (column.is_categorical()) {
-    const auto found = feature.codes.find(category_of(rows, feature.position, cell));
+    const auto found = feature.codes.find(column.date_part && cell.kind == Cell::Kind::Number
+                                              ? weekday_category(cell.number)
+                                              : category_of(rows, feature.position, cell));
     if (found != feature.codes.end()) return found->second;
   } else if (cell.kind == Cell::Kind::Number) {
     if (cell.number < column.low || cell.number > column.high)
@@ -113,20 +132,29 @@ bool RowEncoder::uses(std::size_t position) const {
   return std::ranges::count(features_, position, &Feature::position) > 0;
 }
 
-void RowEncoder::encode(const RowReader& rows, std::span<float> codes) {
-  for (std::size_t i = 0; i < features_.size(); ++i) codes[i] = code_of(rows, features_[i]);
+Status RowEncoder::encode(const RowReader& rows, std::span<float> codes) {
+  for (std::size_t i = 0; i < features_.size(); ++i) {
+    Feature& feature = features_[i];
+    Status is_clear = feature.column->date_part ? rows.check_date(feature.position)
+                                                : rows.check_number(feature.position);
+    if (!is_clear) return is_clear;
+    codes[i] = code_of(rows, feature);
+  }
+  return {};
 }
 
 std::vector<ColumnNote> RowEncoder::notes() const {
   std::vector<ColumnNote> notes;
   for (const auto& [column, position, codes, unknown, clipped, missing] : features_) {
+    if (column->date_part > DatePart::Time) continue;  // One note describes all parts.
     const bool has_bad_cells = unknown.count > 0 && !column->is_categorical();
     std::vector<std::string> parts;
     if (missing > 0)
       parts.push_back(cat(missing, column->is_categorical() ? " missing" : " missing and imputed"));
     if (has_bad_cells) {
       parts.push_back(
-          cat(counted(unknown.count, "non-numeric cell"), " imputed, such as ", unknown.example));
+          cat(counted(unknown.count, column->date_part ? "invalid date" : "non-numeric cell"),
+              " imputed, such as ", unknown.example));
     } else if (unknown.count > 0) {
       parts.push_back(counted(unknown.count, "rare or unseen value"));
     }
@@ -147,6 +175,7 @@ TargetEncoder::TargetEncoder(const Schema& schema, Outliers outliers)
 }
 
 Result<std::optional<float>> TargetEncoder::encode(const RowReader& rows, std::size_t position) {
+  if (auto ok = rows.check_number(position); !ok) return fail(ok.error());
   const Cell cell = cells_.read(rows, position);
   if (cell.kind == Cell::Kind::Missing) {
     missing_.add(rows, position);

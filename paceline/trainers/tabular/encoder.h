@@ -41,8 +41,9 @@ class RowEncoder {
                                  const std::string& path);
 
   // Writes the current row's codes [features]. A code is a standardized number, or the index of a
-  // category. It is NaN for a missing number and for an unknown category.
-  void encode(const RowReader& rows, std::span<float> codes);
+  // category. It is NaN for a missing number and for an unknown category. An ambiguous cell is an
+  // error.
+  Status encode(const RowReader& rows, std::span<float> codes);
   bool uses(std::size_t position) const;  // Whether that column of the file is a feature.
   // Describes the cells so far that the model does not get as they are.
   std::vector<ColumnNote> notes() const;
@@ -58,6 +59,7 @@ class RowEncoder {
   };
 
   explicit RowEncoder(const Schema& schema) : cells_(schema.missing) {}
+  Cell read_cell(const RowReader& rows, const Feature& feature) const;
   float code_of(const RowReader& rows, Feature& feature) const;
 
   CellReader cells_;

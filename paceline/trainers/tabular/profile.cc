@@ -10,10 +10,8 @@
 namespace paceline::trainers {
 namespace {
 
-// For normally distributed values, these bounds are at 10 and 50 standard deviations. A row whose
-// target is an outlier is left out, so the target's bounds are wider.
-constexpr OutlierRule kFeatureOutliers{.share = 0.95, .reach = 5, .counts_repeats = false};
-constexpr OutlierRule kTargetOutliers{.share = 0.99, .reach = 20};
+// For normally distributed values, these bounds are at 10 standard deviations.
+constexpr OutlierRule kFeatureOutliers{.share = 0.95, .reach = 5};
 
 constexpr std::size_t kMaxSample = 1U << 14U;
 
@@ -42,7 +40,9 @@ bool are_mistakes(std::uint64_t texts, std::uint64_t numbers) {
 // ---- numbers ----
 
 void NumberProfile::add(double number) {
-  is_increasing_ = is_increasing_ && (count_ == 0 || number > max_);
+  has_risen_ = has_risen_ || (count_ > 0 && number > last_);
+  has_fallen_ = has_fallen_ || (count_ > 0 && number < last_);
+  last_ = number;
   has_only_integers_ = has_only_integers_ && number == std::trunc(number);
   min_ = count_ == 0 ? number : std::min(min_, number);
   max_ = count_ == 0 ? number : std::max(max_, number);
@@ -54,13 +54,7 @@ void NumberProfile::add(double number) {
   }
 }
 
-// Random integers from such a narrow range would repeat themselves.
-bool NumberProfile::is_counter() const {
-  constexpr std::uint64_t kMinSorted = 20;
-  constexpr std::uint64_t kMinShuffled = 50;
-  if (!has_only_integers_ || count_ < kMinSorted) return false;
-  if (is_increasing_) return true;
-  if (count_ < kMinShuffled || max_ - min_ > 2 * static_cast<double>(count_)) return false;
+bool NumberProfile::are_distinct() const {
   std::vector<double> sorted = sample_;
   std::ranges::sort(sorted);
   return std::ranges::adjacent_find(sorted) == sorted.end();
@@ -76,12 +70,10 @@ void NumberProfile::measure(Column& column, const OutlierRule* rule) const {
     if (number != median) distances.push_back(std::abs(number - median));
   }
   if (rule != nullptr && !distances.empty()) {
-    double distance = rule->reach * quantile(distances, rule->share);
-    if (!rule->counts_repeats) {
-      const std::set<double> distinct(distances.begin(), distances.end());
-      distance = std::min(distance,
-                          rule->reach * quantile({distinct.begin(), distinct.end()}, rule->share));
-    }
+    const std::set<double> distinct(distances.begin(), distances.end());
+    const double distance =
+        rule->reach * std::min(quantile(distances, rule->share),
+                               quantile({distinct.begin(), distinct.end()}, rule->share));
     column.low = std::min(median, std::max(column.low, median - distance));
     column.high = std::max(median, std::min(column.high, median + distance));
   }
@@ -96,9 +88,34 @@ void NumberProfile::measure(Column& column, const OutlierRule* rule) const {
   double squares = 0;
   for (const double number : usual) squares += (number - column.mean) * (number - column.mean);
   const auto [min, max] = std::ranges::minmax(usual);
-  const double range = distances.empty() ? max_ - min_ : max - min;
+  const double range = distances.empty() || rule == nullptr ? max_ - min_ : max - min;
   column.scale = std::max(std::sqrt(squares / size), range / kMaxRangeInScales);
   if (column.scale < 1e-100) column.scale = 1;
+}
+
+// ---- dates ----
+
+void DateProfile::add(double date) {
+  for (std::size_t i = 0; i < parts_.size(); ++i)
+    parts_[i].add(part_of_date(date, static_cast<DatePart>(i)));
+  weekdays_.insert(weekday_category(part_of_date(date, DatePart::Weekday)));
+}
+
+std::vector<Column> DateProfile::features(const Column& column, const OutlierRule* rule) const {
+  std::vector<Column> features;
+  for (std::size_t i = 0; i < parts_.size(); ++i) {
+    const bool is_time = static_cast<DatePart>(i) == DatePart::Time;
+    if (parts_[i].is_constant() && !(is_time && column.marks_missing)) continue;
+    Column& feature = features.emplace_back(column);
+    feature.date_part = static_cast<DatePart>(i);
+    feature.marks_missing = is_time && column.marks_missing;
+    if (feature.date_part == DatePart::Weekday) {
+      feature.categories.assign(weekdays_.begin(), weekdays_.end());
+    } else {
+      parts_[i].measure(feature, is_time ? rule : nullptr);
+    }
+  }
+  return features;
 }
 
 // ---- texts ----
@@ -120,6 +137,7 @@ FeatureProfile::FeatureProfile(Column column, ColumnType type, const ProfileOpti
       type_(type),
       options_(options),
       numbers_(sample_size(options)),
+      dates_(sample_size(options)),
       values_(counted_values(options)) {}
 
 void FeatureProfile::add(const RowReader& rows, const CellReader& cells) {
@@ -129,10 +147,36 @@ void FeatureProfile::add(const RowReader& rows, const CellReader& cells) {
   } else if (cell.kind == Cell::Kind::Text || type_ == ColumnType::Categorical) {
     texts_.add(rows, column_.index);
     values_.add(category_of(rows, column_.index, cell));
+    if (const auto date = rows.date(column_.index)) dates_.add(*date);
   } else {
     numbers_.add(cell.number);
     if (few_numbers_) count_number(rows, cell);
   }
+}
+
+void FeatureProfile::add_unused(const RowReader& rows) {
+  const std::optional<double> number = rows.number(column_.index);
+  if (number && std::isfinite(*number)) unused_numbers_.add(*number);
+}
+
+// Row numbers are distinct integers that fill half of their range, also after rows were shuffled or
+// deleted. Random integers from such a narrow range would repeat themselves. If they do not begin
+// at 0 or 1, they may be a quantity, and are left out only where they would reveal the target.
+bool FeatureProfile::numbers_the_rows(bool is_sorted_by_target) const {
+  constexpr std::uint64_t kMinSorted = 20;
+  constexpr std::uint64_t kMinShuffled = 50;
+  constexpr double kFirstYear = 1500;
+  constexpr double kLastYear = 2200;
+  const std::uint64_t count = numbers_.count() + unused_numbers_.count();
+  const double first = unused_numbers_.count() == 0
+                           ? numbers_.min()
+                           : std::min(numbers_.min(), unused_numbers_.min());
+  if (count < (numbers_.is_sorted() ? kMinSorted : kMinShuffled) || !numbers_.has_only_integers() ||
+      numbers_.max() - first > 2 * static_cast<double>(count) || !numbers_.are_distinct())
+    return false;
+  if (first == 0 || first == 1) return true;
+  const bool are_years = first >= kFirstYear && numbers_.max() <= kLastYear;
+  return is_sorted_by_target && numbers_.is_sorted() && !are_years;
 }
 
 void FeatureProfile::count_number(const RowReader& rows, const Cell& cell) {
@@ -147,10 +191,12 @@ void FeatureProfile::count_number(const RowReader& rows, const Cell& cell) {
   }
 }
 
-FeatureProfile::Decision FeatureProfile::decide() const {
+FeatureProfile::Decision FeatureProfile::decide(bool is_sorted_by_target) const {
   constexpr std::size_t kMaxPlaceholders = 3;  // Texts such as "unknown" and "-".
   const std::uint64_t numbers = numbers_.count();
   if (numbers + texts_.count == 0) return left_out("empty");
+  if (type_ != ColumnType::Categorical && 2 * dates_.count() > numbers + texts_.count)
+    return as_dates();
   if (type_ == ColumnType::Numeric)
     return numbers > 0 ? as_numeric()
                        : left_out(cat("no number, only texts such as ", texts_.example));
@@ -159,8 +205,8 @@ FeatureProfile::Decision FeatureProfile::decide() const {
   const bool has_placeholders =
       !few_numbers_ && values_.is_complete() && values_.counts().size() <= kMaxPlaceholders;
   if (texts_.count == 0 || are_mistakes(texts_.count, numbers) || has_placeholders) {
-    if (numbers_.is_counter())
-      return left_out("a row counter, an ID or a time (--numeric keeps it)");
+    if (numbers_the_rows(is_sorted_by_target))
+      return left_out("a row counter (--numeric keeps it)");
     return as_numeric();
   }
   if (!few_numbers_ && numbers > texts_.count) {
@@ -176,7 +222,15 @@ FeatureProfile::Decision FeatureProfile::as_numeric() const {
   if (type_ == ColumnType::Auto && numbers_.is_constant() && !column.marks_missing)
     return left_out("constant");
   numbers_.measure(column, options_.clips_outliers ? &kFeatureOutliers : nullptr);
-  return {column, {column.name, "number"}};
+  return {{column}, {column.name, "number"}};
+}
+
+FeatureProfile::Decision FeatureProfile::as_dates() const {
+  Column column = column_;
+  column.marks_missing = missing_ + numbers_.count() + texts_.count > dates_.count();
+  auto features = dates_.features(column, options_.clips_outliers ? &kFeatureOutliers : nullptr);
+  if (features.empty()) return left_out("constant");
+  return {std::move(features), {column.name, "date"}};
 }
 
 // A value that occurs once or twice lets the model memorize rows, and nothing else.
@@ -195,25 +249,20 @@ FeatureProfile::Decision FeatureProfile::as_categorical() const {
   frequent.resize(std::min(frequent.size(), options_.max_categories));
 
   Column column = column_;
-  std::uint64_t covered = 0;
-  for (const auto& [count, value] : frequent) {
-    column.categories.push_back(value);
-    covered += count;
-  }
-  if (frequent.empty() || (type_ == ColumnType::Auto && 4 * covered < cells)) {
-    return left_out(has_too_many
-                        ? "too many different values (--set data.max_categories=N keeps more)"
-                        : cat("texts that rarely repeat, such as ", texts_.example,
-                              " (--categorical keeps it)"));
+  for (const auto& [count, value] : frequent) column.categories.push_back(value);
+  if (frequent.empty()) {
+    return left_out(
+        cat("texts that rarely repeat, such as ", texts_.example, " (--categorical keeps it)"));
   }
   if (type_ == ColumnType::Auto && frequent.front().first == cells + missing_)
     return left_out("constant");
   const std::size_t count = column.categories.size();
   if (missing_ >= min_count) column.categories.emplace_back();
   std::ranges::sort(column.categories);
-  const std::string text = cat(count, count == 1 ? " category" : " categories");
-  if (numbers_.count() == 0) return {column, {column.name, text}};
-  return {column,
+  const std::string text = cat(count, count == 1 ? " category" : " categories",
+                               has_too_many ? ", the limit of data.max_categories" : "");
+  if (numbers_.count() == 0) return {{column}, {column.name, text, has_too_many}};
+  return {{column},
           {column.name,
            cat(text, ", because its numbers are mixed with texts such as ", texts_.example,
                " (--numeric imputes those)"),
@@ -221,24 +270,30 @@ FeatureProfile::Decision FeatureProfile::as_categorical() const {
 }
 
 FeatureProfile::Decision FeatureProfile::left_out(std::string reason) const {
-  return {std::nullopt, {column_.name, cat("left out: ", reason), true}};
+  return {{}, {column_.name, cat("left out: ", reason), true}};
 }
 
 // ---- the target ----
 
-TargetProfile::TargetProfile(Column column, ColumnType type, const ProfileOptions& options)
-    : column_(std::move(column)),
-      type_(type),
-      clips_outliers_(options.clips_outliers),
-      numbers_(kMaxSample),
-      labels_(kMaxClasses) {}
+TargetProfile::TargetProfile(Column column, ColumnType type)
+    : column_(std::move(column)), type_(type), numbers_(kMaxSample), labels_(kMaxClasses) {}
 
 void TargetProfile::add(const RowReader& rows, std::size_t position, const Cell& cell,
                         bool is_training) {
   if (cell.kind == Cell::Kind::Missing) return;
-  if (labels_.is_complete()) labels_.add(category_of(rows, position, cell));
+  if (labels_.is_complete()) {
+    std::string label = category_of(rows, position, cell);
+    if (is_training && std::exchange(last_label_, label) != label) ++label_runs_;
+    labels_.add(std::move(label));
+  }
   if (!is_training) return;
   cell.kind == Cell::Kind::Number ? numbers_.add(cell.number) : texts_.add(rows, position);
+}
+
+bool TargetProfile::is_sorted() const {
+  if (texts_.count == 0 && numbers_.is_sorted()) return true;
+  const bool has_classes = type_ != ColumnType::Numeric && (!is_numeric() || has_class_numbers());
+  return has_classes && label_runs_ <= labels_.counts().size();
 }
 
 // A numeric target may have a few texts. Their rows count as rows without a label. But among a few
@@ -290,15 +345,16 @@ Result<ColumnNote> TargetProfile::decide(Schema& schema) const {
   if (type_ == ColumnType::Numeric || (is_guess && !has_class_numbers())) {
     if (numbers_.count() == 0) return unusable(cat("has only texts, such as ", texts_.example));
     if (numbers_.is_constant()) return unusable("has the same value in all training rows");
-    numbers_.measure(schema.target, clips_outliers_ ? &kTargetOutliers : nullptr);
+    numbers_.measure(schema.target, nullptr);
     constexpr std::size_t kMaxLikelyClasses = 1000;
     const bool may_be_classes = is_guess && numbers_.has_only_integers() && labels_.is_complete() &&
                                 labels_.counts().size() <= kMaxLikelyClasses;
     return ColumnNote{
         column_.name,
-        cat("target: regression", may_be_classes ? " (if these integers are classes, add --task "
-                                                   "classification)"
-                                                 : ""),
+        cat("target: regression, from ", to_text(numbers_.min()), " to ", to_text(numbers_.max()),
+            may_be_classes ? " (if these integers are classes, add --task "
+                             "classification)"
+                           : ""),
         true};
   }
 

@@ -4,7 +4,6 @@
 #include <filesystem>
 #include <utility>
 
-#include <nlohmann/json.hpp>
 #include <zlib.h>
 
 #include "paceline/base/text.h"
@@ -41,17 +40,6 @@ Result<ByteStream> open_bytes(const std::string& path) {
   return ByteStream{read, progress};
 }
 
-bool is_utf8(std::string_view text) {
-  using Json = nlohmann::ordered_json;
-  if (std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; })) return true;
-  try {
-    (void)Json(text).dump();
-    return true;
-  } catch (const Json::type_error&) {
-    return false;
-  }
-}
-
 }  // namespace
 
 Result<std::unique_ptr<RowReader>> open_rows(const std::string& path, const CsvFormat& format,
@@ -61,23 +49,12 @@ Result<std::unique_ptr<RowReader>> open_rows(const std::string& path, const CsvF
       [&](ByteStream bytes) { return read_csv(std::move(bytes), path, format, hints); });
 }
 
-std::string as_utf8(std::string_view text) {
-  if (is_utf8(text)) return std::string(text);
-  std::string converted;
-  for (const char c : text) {
-    const auto byte = static_cast<unsigned char>(c);
-    if (byte >= 0x80) converted += static_cast<char>(0xC0 | byte >> 6);
-    converted += byte >= 0x80 ? static_cast<char>(0x80 | (byte & 0x3F)) : c;
-  }
-  return converted;
-}
-
 std::string quoted_cell(std::string_view text) {
   constexpr std::size_t kMaxShown = 40;
-  std::string shown = as_utf8(text);
+  std::string shown(text);
   if (shown.size() > kMaxShown) {
     std::size_t end = kMaxShown;
-    while ((shown[end] & 0xC0) == 0x80) --end;  // This byte continues a character.
+    while (end > 0 && (shown[end] & 0xC0) == 0x80) --end;  // This byte continues a character.
     shown = shown.substr(0, end) + "...";
   }
   std::ranges::replace_if(

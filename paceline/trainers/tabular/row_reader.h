@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "paceline/base/result.h"
+#include "paceline/trainers/tabular/dates.h"
 
 namespace paceline::trainers {
 
@@ -34,6 +35,10 @@ class RowReader {
   virtual std::string text(std::size_t column) const = 0;  // UTF-8, without surrounding spaces.
   // Returns nothing for a text. A number may be infinite or NaN.
   virtual std::optional<double> number(std::size_t column) const = 0;
+  virtual std::optional<double> date(std::size_t /*column*/) const { return std::nullopt; }
+  // Each fails if the cell has two meanings. A caller checks only the columns that it uses.
+  virtual Status check_number(std::size_t /*column*/) const { return {}; }
+  virtual Status check_date(std::size_t /*column*/) const { return {}; }
   virtual std::string place() const = 0;  // "table.csv:12" or "table.npy[11]"
 };
 
@@ -42,15 +47,19 @@ struct CsvFormat {
   std::optional<bool> has_header = {};
   std::optional<char> separator = {};  // A space stands for any run of spaces and tabs.
   std::optional<char> decimal = {};    // A point or a comma.
+  std::optional<DateOrder> date_order = {};
+  std::string encoding = "UTF-8";
   bool operator==(const CsvFormat&) const = default;
 };
 
 // What the caller knows, for a file that could be read in two ways.
 struct CsvHints {
   std::vector<std::string> names = {};  // A first line with one of these texts is a header.
-  // These two are the guesses if nothing in the file decides.
-  bool has_header = true;
-  std::optional<bool> has_decimal_comma = {};
+  bool has_header = true;               // The guess if nothing in the file decides.
+  // The remaining members describe the training file, for a further file.
+  CsvFormat training = {};  // As far as the user has set it.
+  bool had_decimal_comma = false;
+  bool is_version_1 = false;  // See Schema::version.
 };
 
 struct ByteStream {
@@ -59,7 +68,7 @@ struct ByteStream {
   std::function<double()> progress = [] { return 0.0; };
 };
 
-// Reads text as in RFC 4180, in UTF-8 or Latin-1, with any line ends. Errors call the file `name`.
+// Reads text as in RFC 4180, with any line ends. Errors call the file `name`.
 Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
                                             const CsvFormat& format, const CsvHints& hints);
 
@@ -67,8 +76,6 @@ Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
 Result<std::unique_ptr<RowReader>> open_rows(const std::string& path, const CsvFormat& format = {},
                                              const CsvHints& hints = {});
 
-// Returns the text itself if it is UTF-8. Any other text is taken for Latin-1.
-std::string as_utf8(std::string_view text);
 // Quotes a cell for a message. It cuts a long text, and replaces control characters.
 std::string quoted_cell(std::string_view text);
 // Returns "'a', 'b', 'c' and 7 more".

@@ -16,6 +16,8 @@ using Json = nlohmann::ordered_json;
 
 Json column_json(const Column& column) {
   Json json{{"name", column.name}, {"index", column.index}};
+  if (column.date_part)
+    json["date_part"] = kDateParts.at(static_cast<std::size_t>(*column.date_part));
   if (column.is_categorical()) {
     json["categories"] = column.categories;
     return json;
@@ -36,6 +38,10 @@ std::size_t size_at(const Json& json, const char* key) {
 
 Column column_of(const Json& json) {
   Column column{.name = json.at("name"), .index = size_at(json, "index")};
+  if (json.contains("date_part")) {
+    const auto* part = std::ranges::find(kDateParts, json.at("date_part").get<std::string>());
+    column.date_part = static_cast<DatePart>(part - kDateParts.begin());
+  }
   if (json.contains("categories")) {
     json.at("categories").get_to(column.categories);
     return column;
@@ -72,6 +78,7 @@ Json format_json(const CsvFormat& format) {
   if (format.has_header) json["header"] = *format.has_header;
   if (format.separator) json["separator"] = cat(*format.separator);
   if (format.decimal) json["decimal"] = cat(*format.decimal);
+  if (format.date_order) json["date_order"] = name_of(*format.date_order);
   return json;
 }
 
@@ -80,6 +87,8 @@ CsvFormat format_of(const Json& json) {
   if (json.contains("header")) format.has_header = json.at("header").get<bool>();
   if (json.contains("separator")) format.separator = json.at("separator").get<std::string>()[0];
   if (json.contains("decimal")) format.decimal = json.at("decimal").get<std::string>()[0];
+  if (json.contains("date_order"))
+    format.date_order = date_order_named(json.at("date_order").get<std::string>());
   return format;
 }
 
@@ -93,7 +102,14 @@ bool is_usable(const ImageInputs& image) {
 }
 
 bool is_usable(const Schema& schema) {
-  const auto has_range = [](const Column& c) { return c.scale > 0 && c.low <= c.high; };
+  const auto has_range = [](const Column& c) {
+    return c.scale > 0 && c.low <= c.high && c.date_part <= DatePart::FromSix;
+  };
+  const auto has_wrong_categories = [](const Column& c) {
+    return c.date_part && c.is_categorical() && c.date_part != DatePart::Weekday;
+  };
+  if (std::ranges::any_of(schema.features, has_wrong_categories)) return false;
+  if (schema.version == 0 || schema.version > kSchemaVersion) return false;
   if (!has_range(schema.target) || schema.labels.size() == 1 || schema.labels.size() > kMaxClasses)
     return false;
   if (schema.image) return schema.features.empty() && is_usable(*schema.image);
@@ -126,6 +142,8 @@ Json to_json(const Schema& schema) {
   json["has_decimal_comma"] = schema.has_decimal_comma;
   json["format"] = format_json(schema.format);
   json["missing"] = schema.missing;
+  // A resume compares the text, so an earlier schema must keep its keys.
+  if (schema.version > 1) json["version"] = schema.version;
   return json;
 }
 
@@ -138,7 +156,8 @@ Result<Schema> schema_from_json(const Json& json) {
                   .has_header = json.at("has_header"),
                   .has_decimal_comma = json.at("has_decimal_comma"),
                   .format = format_of(json.at("format")),
-                  .missing = json.at("missing")};
+                  .missing = json.at("missing"),
+                  .version = json.contains("version") ? size_at(json, "version") : 1};
     if (json.contains("image")) schema.image = image_of(json.at("image"));
     for (const Json& feature : json.at("features")) schema.features.push_back(column_of(feature));
     if (is_usable(schema)) return schema;

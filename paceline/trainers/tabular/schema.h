@@ -16,6 +16,7 @@
 namespace paceline::trainers {
 
 inline constexpr std::size_t kMaxClasses = 10'000;
+inline constexpr std::size_t kSchemaVersion = 2;
 
 // A column is numeric or categorical. All statistics are those of the training rows.
 struct Column {
@@ -31,6 +32,9 @@ struct Column {
 
   // Each category has one input (one-hot encoding). All are 0 for a rare or unseen value.
   std::vector<std::string> categories = {};
+
+  // A column of dates gives several features in a row, which have the same name and index.
+  std::optional<DatePart> date_part = {};
 
   bool is_categorical() const { return !categories.empty(); }
   std::size_t inputs() const {
@@ -58,8 +62,8 @@ struct ImageInputs {
 struct Schema {
   std::vector<Column> features;      // Empty for images.
   std::optional<ImageInputs> image;  // Empty for a table.
-  Column target;                     // Standardized only in a regression.
-  std::vector<std::string> labels;   // [classes] Sorted. Empty for a regression.
+  Column target;  // Standardized only in a regression. Only version 1 sets its bounds.
+  std::vector<std::string> labels;  // [classes] Sorted. Empty for a regression.
 
   // The remaining members describe the training file, and help to read further files.
   std::size_t columns = 0;
@@ -67,6 +71,10 @@ struct Schema {
   bool has_decimal_comma = false;
   CsvFormat format;                  // As far as the user has set it.
   std::vector<std::string> missing;  // Texts that mark a missing value.
+
+  // The model of a schema without a version needs its cells as Paceline 0.1.0 read them: no title,
+  // no typeset numbers, and the training file's decimal mark where a file shows none.
+  std::size_t version = kSchemaVersion;
 
   bool is_regression() const { return labels.empty(); }
   Shape input_shape() const;

@@ -40,7 +40,7 @@ inline std::optional<Schema> fuzzed_schema(RowReader& rows) {
   Schema schema{.columns = rows.columns().size(), .has_header = rows.has_header()};
   const CellReader cells(schema.missing);
   const ProfileOptions options{.columns = schema.columns, .max_categories = 3};
-  TargetProfile target({rows.columns()[0]}, ColumnType::Auto, options);
+  TargetProfile target({rows.columns()[0]}, ColumnType::Auto);
   std::vector<FeatureProfile> features;
   for (std::size_t i = 1; i < schema.columns; ++i)
     features.emplace_back(Column{rows.columns()[i], i}, static_cast<ColumnType>(i % 4 % 3),
@@ -50,7 +50,8 @@ inline std::optional<Schema> fuzzed_schema(RowReader& rows) {
     for (FeatureProfile& feature : features) feature.add(rows, cells);
   });
   for (const FeatureProfile& feature : features) {
-    if (const auto column = feature.decide().column) schema.features.push_back(*column);
+    for (const Column& column : feature.decide(target.is_sorted()).features)
+      schema.features.push_back(column);
   }
   if (!target.decide(schema) || schema.features.empty()) return std::nullopt;
   return schema;
@@ -68,8 +69,8 @@ inline void fuzz_table(const OpenRows& open) {
   std::vector<float> inputs(static_cast<std::size_t>(schema->input_shape().size()));
   for_each_fuzzed_row(**rows, [&] {
     const auto target = targets.encode(**rows, 0);
+    if (!(*rows)->check_number(0) || !features.encode(**rows, codes)) return;  // Ambiguous.
     PACELINE_CHECK(target && std::isfinite(target->value_or(0)), "the schema knows each label");
-    features.encode(**rows, codes);
     expand(schema->features, codes.data(), inputs.data());
     for (const float input : inputs) PACELINE_CHECK(std::isfinite(input), "all inputs are finite");
   });

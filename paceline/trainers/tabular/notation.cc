@@ -1,0 +1,94 @@
+#include "paceline/trainers/tabular/notation.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "paceline/base/text.h"
+#include "paceline/trainers/tabular/csv_records.h"
+
+namespace paceline::trainers {
+namespace {
+
+// Returns the order that some dates need, unless others need the opposite.
+std::optional<DateOrder> find_date_order(std::span<const std::vector<std::string>> rows) {
+  bool needs_day_first = false;
+  bool needs_month_first = false;
+  for (const auto& row : rows) {
+    for (const std::string& cell : row) {
+      const bool fits_day_first = parse_date(cell, DateOrder::DayFirst).has_value();
+      const bool fits_month_first = parse_date(cell, DateOrder::MonthFirst).has_value();
+      needs_day_first = needs_day_first || (fits_day_first && !fits_month_first);
+      needs_month_first = needs_month_first || (fits_month_first && !fits_day_first);
+    }
+  }
+  if (needs_day_first == needs_month_first) return std::nullopt;
+  return needs_day_first ? DateOrder::DayFirst : DateOrder::MonthFirst;
+}
+
+bool readings_differ(std::optional<double> one, std::optional<double> other) {
+  return one && other && !std::isnan(*one) && *one != *other;
+}
+
+}  // namespace
+
+Notation::Notation(std::span<const std::vector<std::string>> rows, char separator,
+                   const CsvFormat& given, const CsvHints& hints)
+    : is_version_1_(hints.is_version_1), decimal_(given.decimal), date_order_(given.date_order) {
+  if (!decimal_) decimal_ = find_decimal(rows, separator, hints);
+  if (!date_order_) date_order_ = find_date_order(rows);
+  if (!date_order_) date_order_ = hints.training.date_order;
+}
+
+// "1,5" and "1,234.5" show the decimal mark, but "1,234" could mean two things.
+std::optional<char> Notation::find_decimal(std::span<const std::vector<std::string>> rows,
+                                           char separator, const CsvHints& hints) const {
+  if (is_version_1_ && hints.training.decimal) return hints.training.decimal;
+  std::ptrdiff_t for_comma = 0;  // The cells that need a comma, minus those that need a point.
+  bool has_commas = false;
+  for (const auto& row : rows) {
+    for (const std::string& cell : row) {
+      const bool fits_comma = number_with(cell, ',').has_value();
+      for_comma += (fits_comma ? 1 : 0) - (number_with(cell, '.') ? 1 : 0);
+      has_commas = has_commas || (fits_comma && cell.find(',') != std::string::npos);
+    }
+  }
+  if (for_comma != 0) return for_comma > 0 ? ',' : '.';
+  if (is_version_1_) return hints.had_decimal_comma ? ',' : '.';
+  // A spreadsheet with a decimal comma separates its cells by something else.
+  const bool implies_point = separator == ',' || separator == ' ';
+  if (implies_point && !(has_commas && hints.had_decimal_comma)) return '.';
+  return hints.training.decimal;
+}
+
+std::optional<double> Notation::number_with(std::string_view cell, char decimal) const {
+  const auto number = parse_csv_number(cell, decimal);
+  return number || is_version_1_ ? number : parse_typeset_number(cell, decimal);
+}
+
+std::optional<double> Notation::number(std::string_view cell) const {
+  const auto number = number_with(cell, decimal_.value_or('.'));
+  return number || decimal_ ? number : number_with(cell, ',');
+}
+
+std::optional<double> Notation::date(std::string_view cell) const {
+  const auto date = parse_date(cell, date_order_.value_or(DateOrder::DayFirst));
+  return date || date_order_ ? date : parse_date(cell, DateOrder::MonthFirst);
+}
+
+Status Notation::check_number(std::string_view cell) const {
+  if (decimal_ || !readings_differ(number_with(cell, '.'), number_with(cell, ','))) return {};
+  return fail(Code::Corruption,
+              cat("the mark in ", quoted_cell(cell), " may separate decimals or thousands"),
+              "name the decimal mark with --set data.decimal=. or --set data.decimal=,");
+}
+
+Status Notation::check_date(std::string_view cell) const {
+  if (date_order_ || !readings_differ(parse_date(cell, DateOrder::DayFirst),
+                                      parse_date(cell, DateOrder::MonthFirst)))
+    return {};
+  return fail(Code::Corruption,
+              cat("the date ", quoted_cell(cell), " may begin with its day or with its month"),
+              "add --set data.date_order=dmy or --set data.date_order=mdy");
+}
+
+}  // namespace paceline::trainers
