@@ -18,6 +18,13 @@ bool applies_several_pushes(const protocol::Decide& decide) {
          (decide.updates.size() == 1 && decide.updates.front().pushes.size() > 1);
 }
 
+// A drained worker is done only if no samples are free. Otherwise it waits for another worker.
+core::WorkerStats::State drained_state(WorkerId id, const Ledger& ledger,
+                                       const Assignment& assignment) {
+  using State = core::WorkerStats::State;
+  return ledger.has_free() || assignment.must_wait(id) ? State::Waiting : State::Done;
+}
+
 }  // namespace
 
 Training::Training(Parts parts, RunState state)
@@ -518,10 +525,12 @@ void Training::drain(WorkerId id) {
 }
 
 void Training::recall_drained() {
-  if (guard_.holds_workers()) return;
+  const bool is_held = guard_.holds_workers();
   for (WorkerId id{0}; id.value < slots_.size() && slots_.count(SlotState::Drained) > 0;
        ++id.value) {
-    if (!ending_ && slots_[id] == SlotState::Drained && leases_.has_step_for(id)) enter_policy(id);
+    if (slots_[id] != SlotState::Drained) continue;
+    metrics_.stats().workers[id.value].state = drained_state(id, ledger_, *assignment_);
+    if (!is_held && !ending_ && leases_.has_step_for(id)) enter_policy(id);
   }
 }
 
