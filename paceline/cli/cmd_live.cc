@@ -51,7 +51,7 @@ int print_ended_run(const store::RunFolder& run, bool json) {
   if (!summary) return launch::report_error(summary.error(), json);
   (*summary)["phase"] = "ended";
   (*summary)["path"] = run.path.string();
-  const std::vector<monitoring::ReportRun> runs{{*summary, {}}};
+  const std::vector<monitoring::ReportRun> runs{monitoring::read_run(run)};
   json ? launch::print_json(*summary)
        : launch::print(cat(monitoring::report_text(runs), "\nfolder  ", run.path.string(), "\n"));
   return 0;

@@ -1,6 +1,7 @@
 // The commands `runs` and `report` describe past runs.
 
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "paceline/base/text.h"
@@ -10,6 +11,7 @@
 #include "paceline/monitoring/dashboard/dashboard.h"
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/report.h"
+#include "paceline/monitoring/report/resumed.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/table.h"
 #include "paceline/store/run_folder.h"
@@ -108,6 +110,7 @@ int cmd_report(const ReportArgs& args) {
     summaries.push_back(*summary);
     runs.push_back(monitoring::read_run(results));
   }
+  runs = monitoring::join_resumed(std::move(runs));
   // The default name may be a link that has come with a downloaded folder.
   const std::string html = monitoring::report_html(monitoring::page_data(runs));
   const Status written = args.output == ReportArgs{}.output

@@ -36,9 +36,16 @@ bool file_exists(const std::filesystem::path& file) {
   return std::filesystem::exists(file, error);
 }
 
+bool knows_exit(monitoring::Monitor& monitor) {
+  return !monitoring::text(monitor.newest().status, "exit").empty();
+}
+
 void show_end(const NamedRun& run, monitoring::Monitor& monitor) {
   const auto& folder = run.folder();
-  if (!folder) return monitor.end("The run has ended, or none of its machines answers.");
+  if (!folder) {
+    return monitor.end(knows_exit(monitor) ? ""
+                                           : "The run has ended, or none of its machines answers.");
+  }
   if (run.has_summary()) {
     monitor.read_folder(*folder);
   } else if (file_exists(folder->join_token())) {
@@ -56,7 +63,7 @@ bool follow_run(const NamedRun& run, monitoring::Monitor& monitor) {
   std::optional<monitoring::Poller> poller;
   std::string polled;
   auto seen = std::chrono::steady_clock::now();
-  while (!run.has_summary()) {
+  while (folder ? !run.has_summary() : !knows_exit(monitor)) {
     const auto key = run.token();
     if (key && std::exchange(polled, net::to_string(*key)) != net::to_string(*key))
       poller.emplace(monitor, *key);

@@ -222,6 +222,10 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   const HostId self = is_first ? cluster::kFirstHost : hosting.admission->self;
   monitor.open_folder(folder, store::to_toml(hosting.config),
                       is_first ? Machine::First : Machine::Other);
+  if (const store::RunSpec& config = hosting.config; is_first && !config.run.resume.empty()) {
+    if (const auto earlier = store::find_run(config.run.dir, config.run.resume))
+      monitor.resume(*earlier);
+  }
   say_beginning(hosting, folder);
   if (hosting.verbose) say_changed_settings(hosting.config);
   const std::string address = is_first ? "" : hosting.admission->address;
@@ -306,7 +310,8 @@ monitoring::Json summary_of(store::RunSpec config, const HostResult& result) {
                                    .best = best_model_of(config, result),
                                    .folder = result.folder.path,
                                    .data = data_facts(config),
-                                   .remote_best = result.remote_best});
+                                   .remote_best = result.remote_best,
+                                   .status = result.status});
 }
 
 // Writes the summary and the report into the folder that has the model.

@@ -139,6 +139,8 @@ class Host {
   void carry_out(const cluster::FetchCheckpoint& fetch);
   void carry_out(const cluster::Exit& exit) { exit_ = exit; }
 
+  void show_exit();
+  void await_watchers(std::chrono::steady_clock::time_point ended);
   void end_children();
   void report_kills();
   HostResult result();
@@ -233,7 +235,10 @@ HostResult Host::run() {
   feed(cluster::Tick{});
   while (!exit_) turn();
   write_map();
+  const auto ended = std::chrono::steady_clock::now();
+  show_exit();
   end_children();
+  await_watchers(ended);
   return result();
 }
 
@@ -575,6 +580,35 @@ void Host::carry_out(const cluster::FetchCheckpoint& fetch) {
 }
 
 // ---- the end ----
+
+// A coordinator's last frame does not say whether the run has succeeded. A host that leaves a run
+// which goes on knows no exit.
+void Host::show_exit() {
+  const std::optional<cluster::RunEnd>& end = agent_.latest_map().ended;
+  if (!exit_->has_led && !end) return;
+  // The main script may fail after the training, which only its own host sees.
+  const bool knows_more =
+      exit_->has_led || (end->exit_code == ExitCode::Ok && is_failure(exit_->exit_code));
+  view_.exit = knows_more ? exit_->exit_code : end->exit_code;
+  handler_.see(view_);
+  if (!progress_.frame.status.is_null()) show(progress_.frame);
+}
+
+// `paceline watch` asks once a second, and only this port can tell it how the run has ended.
+void Host::await_watchers(std::chrono::steady_clock::time_point ended) {
+  constexpr Duration kWatcherTimeout = std::chrono::seconds(5);
+  constexpr Duration kOtherWatchers = std::chrono::milliseconds(1200);
+  if (!view_.exit || handler_.watched_at() < ended - kWatcherTimeout) return;
+  const auto is_served = [&] {
+    const bool has_answered = handler_.watched_at() > ended;
+    return std::chrono::steady_clock::now() >
+           ended + (has_answered ? kOtherWatchers : kWatcherTimeout);
+  };
+  while (!is_served()) {
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+    read_inbox();
+  }
+}
 
 void Host::end_children() {
   for (const auto& [id, on_reply] : std::exchange(asked_, {})) {

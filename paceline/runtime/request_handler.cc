@@ -138,7 +138,9 @@ void RequestHandler::answer(const Question& question, const AskFrames& frames) {
     long_polls_.emplace_back(question, AskFrames{frames.question, frames.with_stats});
     return;
   }
-  Json answer = frames_.answer(frames.question, std::chrono::steady_clock::now());
+  const auto now = std::chrono::steady_clock::now();
+  if (question.caller.kind != net::Caller::Kind::Host) watched_at_ = now;
+  Json answer = frames_.answer(frames.question, now);
   if (frames.with_stats && stats_ && question.caller.kind == net::Caller::Kind::Host) {
     answer["stats"] = stats_to_line(*stats_);
   }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <atomic>
+#include <chrono>
 #include <functional>
 #include <future>
 #include <list>
@@ -48,6 +49,8 @@ class RequestHandler {
   void see(View view);
   void see(monitoring::Frame frame);
   void see(std::shared_ptr<const core::RunStats> stats);
+  // Returns when somebody other than a host has last fetched frames. Any thread may call this.
+  std::chrono::steady_clock::time_point watched_at() const { return watched_at_; }
 
  private:
   void answer(const Question& question);
@@ -70,6 +73,8 @@ class RequestHandler {
 
   const Options options_;
   std::atomic<int> waiting_ = 0;  // Questions that wait for the thread.
+  std::atomic<std::chrono::steady_clock::time_point> watched_at_{
+      std::chrono::steady_clock::time_point::min()};
   // Only the thread uses the members from here on.
   CheckpointSender checkpoints_{options_.checkpoints};
   View view_;

@@ -93,7 +93,9 @@ std::string View::with_machine(const std::string& text, core::Topic topic) const
 }
 
 Json View::with_hosts(Json status) const {
-  if (status.is_object()) status["hosts"] = hosts_json(*map, leader);
+  if (!status.is_object()) return status;
+  status["hosts"] = hosts_json(*map, leader);
+  status["exit"] = exit ? Json(to_string(*exit)) : Json();
   return status;
 }
 

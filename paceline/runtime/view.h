@@ -21,7 +21,8 @@ struct View {
   std::map<HostId, std::string> addresses = {};  // See Admission::addresses.
   std::optional<cluster::Outage> outage = {};    // See Agent::outage().
   std::optional<monitoring::Outdated> outdated =
-      {};  // Set while the last frame is not the present.
+      {};                             // Set while the last frame is not the present.
+  std::optional<ExitCode> exit = {};  // How the run has ended.
 
   bool leads() const { return leader == self; }
   // Returns the address at which to dial `host`. It is empty if `host` only dials out.
@@ -31,8 +32,8 @@ struct View {
   // A coordinator speaks of ranks, and the user thinks of machines. In a run of several hosts, this
   // turns "worker 1 is out" into "gpubox: worker 1 is out", if the topic names the worker.
   std::string with_machine(const std::string& text, core::Topic topic) const;
-  monitoring::Json with_hosts(
-      monitoring::Json status) const;  // Adds them to a coordinator's status.
+  // Adds to a coordinator's status what only the agents know: the hosts, and the run's exit.
+  monitoring::Json with_hosts(monitoring::Json status) const;
   // Returns the status that people see: with the hosts, and marked if it is outdated.
   monitoring::Json complete(monitoring::Json status) const;
   // Describes the time without a leader or a majority. See monitoring::Outdated for the arguments.

@@ -39,7 +39,8 @@ SUMMARY = {
             "signal": 9,
             "exit_code": None,
             "at_seconds": 31.4,
-            "at_step": 517,
+            "at_step": 170,
+            "step": 517,
             "text": None,
         }
     ],

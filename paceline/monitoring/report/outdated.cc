@@ -48,7 +48,7 @@ std::vector<std::string> recount_copies(Json& status, const Outdated& outdated) 
 
 Json active_alert(const char* kind, const std::string& text, const std::string& fix, double at) {
   return {{"kind", kind}, {"rank", nullptr},  {"machine", nullptr}, {"text", text},
-          {"fix", fix},   {"at_seconds", at}, {"active", true}};
+          {"fix", fix},   {"at_seconds", at}, {"step", nullptr},    {"active", true}};
 }
 
 }  // namespace
@@ -74,8 +74,8 @@ void mark_as_outdated(Json& status, const Outdated& outdated) {
   // These alerts describe who answers, and predict what the coordinator will do about it.
   Json alerts = Json::array();
   for (const Json& alert : list(status, "alerts")) {
-    static const std::set<std::string> kOfThePresent{"silent", "last_copy", "partition", "majority",
-                                                     "outdated"};
+    static const std::set<std::string> kOfThePresent{"silent",   "last_copy", "partition",
+                                                     "majority", "holder",    "outdated"};
     if (field(alert, "active") == false || !kOfThePresent.contains(text(alert, "kind")))
       alerts.push_back(alert);
   }

@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/history/history.h"
 #include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/scores.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/table.h"
@@ -227,12 +228,27 @@ constexpr Row kRows[] = {
      }},
 };
 
+// The timeline also counts waits that the coordinator does not, such as those after a restart. All
+// views of a run show the timeline's share.
+Json with_timeline_waits(const ReportRun& run) {
+  Json summary = run.summary;
+  const Json& workers = list(field(run.history, "status"), "workers");
+  if (workers.empty() || workers.size() != list(summary, "wait_share").size()) return summary;
+  summary["wait_share"] = list_of(workers, [](const Json& worker) {
+    const double waiting = number(field(worker, "seconds"), "waiting").value_or(0);
+    const double total = total_seconds(worker);
+    return total > 0 ? Json(waiting / total) : Json();
+  });
+  return summary;
+}
+
 // Returns the table's cells. It leaves out the rows that are empty for all runs.
 std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> runs) {
   std::vector<std::vector<std::string>> rows;
+  const Json summaries = list_of(runs, with_timeline_waits);
   for (const Row& row : kRows) {
     std::vector<std::string> cells{std::string(row.head)};
-    for (const ReportRun& run : runs) cells.push_back(row.cell(run.summary));
+    for (const Json& summary : summaries) cells.push_back(row.cell(summary));
     const auto is_empty = [](const std::string& cell) { return cell.empty() || cell == kNone; };
     if (!std::all_of(cells.begin() + 1, cells.end(), is_empty)) rows.push_back(std::move(cells));
   }
@@ -241,9 +257,26 @@ std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> run
 
 // ---- the rest ----
 
+// Adds the evaluations of the runs that this one has resumed. Only the history has them.
+void add_earlier_evaluations(const ReportRun& run, Frame& frame) {
+  const double resumed = resumed_seconds(run);
+  for (const char* name : {"test_accuracy", "test_loss"}) {
+    const Json& curve = field(field(run.history, "curves"), name);
+    const Json& seconds = list(curve, "seconds");
+    for (std::size_t i = 0; i < seconds.size() && resumed > 0 && seconds[i] <= resumed; ++i) {
+      if (const auto value = as_number(curve["values"][i]))
+        frame.points.push_back({name, curve["steps"][i], seconds[i], *value});
+    }
+  }
+}
+
 // A run without a history still has its evaluations in its summary.
-Json history_of_evaluations(const Json& summary) {
-  Frame frame{.seconds = std::clamp(number(summary, "seconds").value_or(0), 0.0, kMaxSeconds)};
+Json history_of_evaluations(const ReportRun& run) {
+  const Json& summary = run.summary;
+  const double resumed = resumed_seconds(run);
+  Frame frame{.seconds =
+                  std::clamp(resumed + number(summary, "seconds").value_or(0), 0.0, kMaxSeconds)};
+  add_earlier_evaluations(run, frame);
   for (const Json& each : list(summary, "accuracy")) {
     const auto at = number(each, "seconds");
     const double step = number(each, "step").value_or(0);
@@ -251,13 +284,45 @@ Json history_of_evaluations(const Json& summary) {
     for (const char* metric : {"accuracy", "loss"}) {
       if (const auto value = number(each, metric)) {
         frame.points.push_back(
-            {cat("test_", metric), static_cast<std::uint64_t>(step), *at, *value});
+            {cat("test_", metric), static_cast<std::uint64_t>(step), resumed + *at, *value});
       }
     }
   }
   History history;
   history.add(frame);
   return history.to_json();
+}
+
+// Returns a sentence for each lost process and skipped batch.
+std::vector<std::string> loss_lines(const Json& summary) {
+  std::vector<std::string> out;
+  const Json& machines = list(summary, "machines");
+  for (const Json& failure : list(summary, "failures")) {
+    const std::string role = text(failure, "role");
+    const auto rank = whole_number<std::size_t>(failure, "rank");
+    const Json worker = {{"rank", rank},
+                         {"machine", rank < machines.size() ? machines[rank] : Json()}};
+    const std::string why = text(failure, "text");
+    const auto step = number(failure, "step");
+    out.push_back(cat(role == "worker" ? worker_name(worker) : cat(role, " ", rank), ": ",
+                      why.empty() ? text(failure, "cause") : why, " at ",
+                      shown(number(failure, "at_seconds"), 1, " s"),
+                      step ? cat(", step ", whole(step)) : ""));
+  }
+  for (const Json& batch : list(summary, "skipped")) {
+    out.push_back(cat(in_ledger_units(summary, number(batch, "count")), " from position ",
+                      whole(number(batch, "begin")), " were skipped: ", text(batch, "why")));
+  }
+  return out;
+}
+
+// A new leader may count the summary's times from its own first step. The history's clock goes on.
+std::optional<double> training_time(const ReportRun& run) {
+  const auto seconds = number(run.summary, "seconds");
+  if (!seconds) return number(run.history, "seconds");
+  const double from_first_batch = number(field(run.summary, "time"), "run_seconds").value_or(0);
+  const double before = number(field(run.history, "clock"), "offset").value_or(0);
+  return std::max(*seconds, from_first_batch) + (run.is_joined ? 0 : before - resumed_seconds(run));
 }
 
 // Returns a sentence for the run's error, for doubts about its model, and for each alert, lost
@@ -275,18 +340,7 @@ std::vector<std::string> troubles(const Json& summary) {
     if (!problem.empty()) out.push_back(problem);
   }
   for (std::string& alert : alert_lines(summary)) out.push_back(std::move(alert));
-  for (const Json& failure : list(summary, "failures")) {
-    const std::string why = text(failure, "text");
-    const auto step = number(failure, "at_step");
-    out.push_back(cat(text(failure, "role"), " ", whole(number(failure, "rank")), ": ",
-                      why.empty() ? text(failure, "cause") : why, " at ",
-                      shown(number(failure, "at_seconds"), 1, " s"),
-                      step ? cat(", step ", whole(step)) : ""));
-  }
-  for (const Json& batch : list(summary, "skipped")) {
-    out.push_back(cat(in_ledger_units(summary, number(batch, "count")), " from position ",
-                      whole(number(batch, "begin")), " were skipped: ", text(batch, "why")));
-  }
+  for (std::string& loss : loss_lines(summary)) out.push_back(std::move(loss));
   return out;
 }
 
@@ -341,18 +395,25 @@ ReportRun read_run(const store::RunFolder& folder) {
   return run;
 }
 
+double resumed_seconds(const ReportRun& run) {
+  return number(field(run.history, "clock"), "resumed").value_or(0);
+}
+
 Json page_data(std::span<const ReportRun> runs) {
   const std::vector<std::string> labels = labels_of(runs);
   const auto rows = metric_rows(runs);
   Json entries = Json::array();
   for (std::size_t i = 0; i < runs.size(); ++i) {
     const ReportRun& run = runs[i];
-    Json evaluated = history_of_evaluations(run.summary);
+    Json evaluated = history_of_evaluations(run);
     Json entry = run.history.is_object() ? run.history : evaluated;
     for (const auto& [name, curve] : evaluated["curves"].items()) entry["curves"][name] = curve;
     entry["name"] = name_of(run);
     entry["label"] = run.label.empty() ? labels[i] : run.label;
     entry["stale_seconds"] = nullptr;
+    entry["state"] = state_json(field(entry, "status"), run.summary, std::nullopt);
+    entry["training_seconds"] = or_null(training_time(run));
+    entry["losses"] = loss_lines(run.summary);
     entry["summary"] = run.summary;
     entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);
     Json& table = entry["table"] = Json::array();

@@ -16,10 +16,14 @@ struct ReportRun {
   Json history = {};        // From History::to_json().
   std::string name = {};    // If empty, the summary names the run.
   std::string label = {};   // Name in legends. If empty, the policy names the run.
+  bool is_joined = false;   // The summary includes runs that this one has resumed.
 };
 
 // Reads what the folder has. A file that is missing or damaged counts as empty.
 ReportRun read_run(const store::RunFolder& folder);
+
+// Returns the time on the history's clock at which the summary begins.
+double resumed_seconds(const ReportRun& run);
 
 // Returns the dashboard's data for runs that have ended (docs/reference/json.md).
 Json page_data(std::span<const ReportRun> runs);

@@ -7,6 +7,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/resumed.h"
 #include "paceline/monitoring/report/table.h"
 
 namespace paceline::monitoring {
@@ -26,7 +27,7 @@ Json summary(const std::string& policy) {
     "staleness": {"p50": 2, "p95": 6, "max": 10}, "pushes": {"applied": 1875, "dropped": 0,
     "repeated": 1}, "bytes": {"pushed": 1300000000, "pulled": 2600000000},
     "failures": [{"role": "worker", "rank": 1, "cause": "signal", "signal": 9,
-    "at_seconds": 31.4, "at_step": 517, "text": "killed <by> somebody"}], "param_sha256": "ab",
+    "at_seconds": 31.4, "at_step": 170, "step": 517, "text": "killed <by> somebody"}], "param_sha256": "ab",
     "accuracy": [{"seconds": 20, "version": 4, "step": 16, "accuracy": 0.85, "loss": 0.5},
                  {"seconds": 80, "version": 12, "step": 48, "accuracy": 0.889, "loss": 0.3}],
     "staleness_histogram": [[0, 5], [2, 1000], [90, 7]]})"));
@@ -63,6 +64,34 @@ TEST(DashboardDataTest, ToleratesADamagedSummary) {
     EXPECT_TRUE(page_data(runs).at("runs").at(0).at("curves").empty()) << text;
     EXPECT_FALSE(report_text(runs).empty());
   }
+}
+
+TEST(DashboardDataTest, ARunAndItsResumptionAreOneTraining) {
+  Json later = summary("asp");
+  later.update(Json{{"resumed", "runs/r-bsp/"}, {"seconds", 10}, {"seconds_to_target", 0.064}});
+  later["accuracy"] = Json::parse(R"([{"seconds": 5, "step": 60, "accuracy": 0.9}])");
+  const std::vector<ReportRun> runs =
+      join_resumed({{later, ""}, {summary("ssp"), ""}, {summary("bsp"), ""}});
+  ASSERT_EQ(runs.size(), 2U);
+  const Json run = page_data(runs).at("runs").at(0);
+  EXPECT_EQ(run["summary"]["seconds_to_target"], 60.3);
+  EXPECT_DOUBLE_EQ(run["training_seconds"], 94.6);
+  EXPECT_EQ(run["curves"]["test_accuracy"]["seconds"], Json({20, 80, 89.6}));
+  EXPECT_EQ(run["losses"].size(), 2U);
+}
+
+TEST(DashboardDataTest, TheTrainingTimeIncludesEarlierCoordinators) {
+  Json ended = summary("bsp");
+  ended["time"] = {{"run_seconds", 5.8}};
+  const std::vector<ReportRun> runs{{ended, ""}};
+  EXPECT_EQ(page_data(runs)["runs"][0]["training_seconds"], 84.6);
+}
+
+TEST(DashboardDataTest, TheTerminalHasTheWaitsOfTheTimeline) {
+  const Json history = Json::parse(R"({"status": {"workers": [
+    {"seconds": {"computing": 80, "waiting": 12, "away": 8}}, {"seconds": {"computing": 9}}]}})");
+  const std::vector<ReportRun> runs{{summary("bsp"), "", history}};
+  EXPECT_THAT(report_text(runs), HasSubstr("12.0% · 0.0%"));
 }
 
 TEST(TableTest, ColumnsAreAsWideAsTheirWidestCell) {

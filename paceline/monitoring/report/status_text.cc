@@ -12,6 +12,7 @@
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/frame.h"
+#include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/table.h"
 
@@ -230,16 +231,11 @@ std::string workers_table(const Json& status) {
 struct WorkerGroup {
   std::string name;
   std::size_t workers = 0;
-  std::size_t gone = 0;
-  std::size_t unready = 0;  // Absent workers that have never made a step.
-  std::size_t idle = 0;
-  std::size_t late = 0;
-  std::size_t catching_up = 0;
-  std::size_t unknown = 0;           // The status is outdated.
-  std::optional<double> share = {};  // of all samples so far
+  std::map<WorkerCondition, std::size_t> conditions = {};  // Number of workers in each.
+  std::optional<double> share = {};                        // of all samples so far
   std::optional<double> samples_per_second = {};
   double waiting_seconds = 0;
-  double present_seconds = 0;
+  double seconds = 0;
   bool has_alert = false;
 };
 
@@ -262,33 +258,22 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
     };
     add(group.share, "samples_share");
     add(group.samples_per_second, "samples_per_second");
-    const auto spent = [&](const char* key) {
-      return number(field(worker, "seconds"), key).value_or(0);
-    };
-    group.waiting_seconds += spent("waiting");
-    group.present_seconds += spent("computing") + spent("sending") + spent("waiting") +
-                             spent("late") + spent("catching_up");
+    group.waiting_seconds += number(field(worker, "seconds"), "waiting").value_or(0);
+    group.seconds += total_seconds(worker);
     ++group.workers;
-    if (field(worker, "present") == false)
-      ++(field(worker, "steps") == 0 ? group.unready : group.gone);
-    if (field(worker, "idle") == true) ++group.idle;
-    if (field(worker, "state") == "late") ++group.late;
-    if (field(worker, "state") == "catching_up") ++group.catching_up;
-    if (field(worker, "state") == "unknown") ++group.unknown;
+    ++group.conditions[condition_of(worker)];
     group.has_alert |= alerted.contains(rank);
   }
   return groups;
 }
 
 std::string absence_words(const WorkerGroup& group) {
-  const auto some = [&](std::size_t count, const char* state) -> std::string {
-    if (count == 0) return {};
-    return count == group.workers ? state : cat(count, " ", state);
-  };
-  return joined_words({some(group.unready, "not ready"), some(group.gone, "away"),
-                       some(group.idle, "idle"), some(group.late, "late"),
-                       some(group.catching_up, "catching up"), some(group.unknown, "unknown")},
-                      ", ");
+  std::vector<std::string> parts;
+  for (const auto& [condition, count] : group.conditions) {
+    if (condition == WorkerCondition::Working) continue;
+    parts.push_back(cat(count == group.workers ? "" : cat(count, " "), to_string(condition)));
+  }
+  return join(parts);
 }
 
 // ---- the block ----
@@ -343,8 +328,10 @@ class BlockLine {
 std::string block_headline(const Json& status, const Window& window) {
   constexpr std::size_t kWordsBehindBar = 44;  // A fixed reserve keeps the bar's width steady.
   BlockLine line(window);
-  const std::string phase = text(status, "phase");
-  line.add("paceline", kSgrBold).add(" ").add(phase, phase == "training" ? kSgrGreen : kSgrYellow);
+  const RunState state = run_state(status, {}, 0);
+  line.add("paceline", kSgrBold)
+      .add(" ")
+      .add(state.text, state.name == "training" ? kSgrGreen : kSgrYellow);
   const auto progress = number(status, "progress");
   if (progress && line.room() >= 26) {
     const std::size_t spare = line.room() - std::min(line.room(), kWordsBehindBar);
@@ -392,12 +379,12 @@ std::vector<std::string> block_machines(const Json& status, const Window& window
   std::vector<std::vector<std::string>> rows;
   for (const WorkerGroup& group : groups) {
     const auto& rate = group.samples_per_second;
-    const double present = group.present_seconds;
-    rows.push_back(
-        {cat(group.name, group.workers > 1 ? cat(" (", group.workers, ")") : ""),
-         group.share ? cat(whole_percent(*group.share), " of samples") : "",
-         rate && group.gone < group.workers ? cat(rate_words(*rate), "/s") : "",
-         present > 0 ? cat("waiting ", whole_percent(group.waiting_seconds / present)) : ""});
+    rows.push_back({cat(group.name, group.workers > 1 ? cat(" (", group.workers, ")") : ""),
+                    group.share ? cat(whole_percent(*group.share), " of samples") : "",
+                    rate ? cat(rate_words(*rate), "/s") : "",
+                    group.seconds > 0
+                        ? cat("waiting ", whole_percent(group.waiting_seconds / group.seconds))
+                        : ""});
   }
   for (std::size_t column = 0; column < 4; ++column) {
     align_cells(rows, column, column == 1 || column == 2);

@@ -55,7 +55,7 @@ TEST(StatusTextTest, ShowsNothingThatIsUnknown) {
       R"({"phase": "starting", "mode": "alone", "progress": null, "metrics": 3,
           "workers": [{"host": "a", "present": false, "steps": 0}]})");
   EXPECT_THAT(status_block(status, "", kPlainWindow),
-              ElementsAre("paceline starting", "  worker 0  not ready"));
+              ElementsAre("paceline starting", "  worker 0  starting"));
   EXPECT_EQ(progress_line(status), "");
 }
 

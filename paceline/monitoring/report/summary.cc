@@ -34,7 +34,17 @@ Json staleness_json(const core::RunStats& stats) {
           {"max", stats.pushes.staleness.rbegin()->first}};
 }
 
-Json failure_json(const core::Failure& failure) {
+// Only the observer knows how a script counts its steps, so its alert has the run's step.
+Json step_of(const core::Failure& failure, const Json& status) {
+  for (const Json& alert : list(status, "alerts")) {
+    if (field(alert, "kind") == "lost" && field(alert, "rank") == failure.node.index &&
+        number(alert, "at_seconds") == to_seconds(failure.at))
+      return field(alert, "step");
+  }
+  return nullptr;
+}
+
+Json failure_json(const core::Failure& failure, const Json& status) {
   const bool is_worker = failure.node.role == Role::Worker;
   return {{"role", to_string(failure.node.role)},
           {"rank", failure.node.index},
@@ -43,6 +53,7 @@ Json failure_json(const core::Failure& failure) {
           {"exit_code", failure.exit_code == 0 ? Json(nullptr) : Json(failure.exit_code)},
           {"at_seconds", to_seconds(failure.at)},
           {"at_step", is_worker ? Json(failure.at_step) : Json(nullptr)},
+          {"step", is_worker ? step_of(failure, status) : Json(nullptr)},
           {"text", or_null(failure.text)}};
 }
 
@@ -602,6 +613,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["exit_code"] = to_int(outcome.exit_code);
   out["error"] = outcome.error ? error_json(*outcome.error)["error"] : Json(nullptr);
   out.update(training_json(config, stats, outcome.logged_loss));
+  if (!stats.lockstep) out.at("stalls") = field(outcome.status, "stalls");
   out["policy"] = has_servers(config, stats) ? Json(config.sync.policy) : Json();
   const bool own = !config.model.program.empty();
   out["model"] = own && !config.is_script() ? config.model.program : config.model.name;
@@ -650,7 +662,8 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["barriers"] = stats.pushes.barriers;
   out["clock_gap_max"] = stats.pushes.clock_gap_max;
   out["leases_lost"] = stats.samples.leases_lost;
-  out["failures"] = list_of(stats.failures, failure_json);
+  out["failures"] =
+      list_of(stats.failures, [&](const auto& each) { return failure_json(each, outcome.status); });
   out["samples_skipped"] = as_samples(stats.samples.skipped);
   out["skipped"] = list_of(stats.skipped, skipped_json);
   out["left_out"] = outcome.saved.left_out;

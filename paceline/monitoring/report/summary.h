@@ -46,6 +46,7 @@ struct RunOutcome {
   std::filesystem::path folder = {};  // The run's folder.
   std::optional<DataFacts> data = {};
   std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
+  Json status = {};  // The last one. It has the steps of the failures, and a policy's stalls.
 };
 
 std::string_view to_string(protocol::Mode mode);  // "synchronous"

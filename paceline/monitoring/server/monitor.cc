@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/dashboard/dashboard.h"
 #include "paceline/monitoring/report/prometheus.h"
+#include "paceline/monitoring/report/run_state.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/secret_file.h"
@@ -83,6 +84,16 @@ void Monitor::read_folder(const store::RunFolder& folder) {
   // The run may have been killed long ago, so the history counts as old as its file.
   if (!error) silent_since_ = Steady::now() - (std::chrono::file_clock::now() - written);
   about_ = std::move(run);
+  cached_.clear();
+}
+
+void Monitor::resume(const store::RunFolder& earlier) {
+  const std::string saved = store::read_file(earlier.history()).value_or("");
+  auto history = History::from_json(parse_json_or_null(saved, kLocalJson));
+  if (!history) return;
+  history->resume();
+  const MutexLock lock(mutex_);
+  history_ = std::move(*history);
   cached_.clear();
 }
 
@@ -176,11 +187,13 @@ std::string Monitor::data(const Request& request) {
   if (cached_.empty() || cached_since_ != since) cached_ = json_line(run(since));
   cached_since_ = since;
   const auto stale = stale_seconds();
-  // Only stale_seconds changes between two frames, so it goes in front of the cached fields.
+  const Json state = state_json(history_.status(), about_.summary, stale);
+  // Only these two change between two frames, so they go in front of the cached fields.
   return cat(R"({"live":)", !has_ended_, R"(,"actions":)",
              owned_ && may_act(request, rules_) ? R"(["save","stop"])" : "[]", R"(,"problems":)",
              json_line(problems_), R"(,"runs":[{"stale_seconds":)",
-             stale ? fixed(*stale, 1) : "null", ",", std::string_view(cached_).substr(1), "]}");
+             stale ? fixed(*stale, 1) : "null", R"(,"state":)", json_line(state), ",",
+             std::string_view(cached_).substr(1), "]}");
 }
 
 Json Monitor::saved() {
@@ -202,10 +215,13 @@ Json Monitor::run(std::optional<double> since) const {
     json["name"] = shown.name;
     json["label"] = shown.name;
     json["config"] = or_null(shown.config_toml);
+    json["training_seconds"] = or_null(number(json, "seconds"));
+    json["losses"] = Json::array();
     json["summary"] = nullptr;
     json["table"] = Json::array();
   }
   json.erase("stale_seconds");
+  json.erase("state");
   return json;
 }
 

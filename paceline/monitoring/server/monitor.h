@@ -54,6 +54,9 @@ class Monitor {
   // Shows what another process has written into this folder.
   void read_folder(const store::RunFolder& folder) PACELINE_EXCLUDES(mutex_);
 
+  // Continues the history of the run in this folder, which the present run resumes.
+  void resume(const store::RunFolder& earlier) PACELINE_EXCLUDES(mutex_);
+
   // The dashboard shows this summary, until another folder is opened.
   void set_summary(const Json& summary) PACELINE_EXCLUDES(mutex_);
   // Marks the run as ended. If a dashboard is open, it waits a few seconds until the dashboard

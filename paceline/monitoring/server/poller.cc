@@ -72,6 +72,7 @@ void Poller::explain_silence(const std::stop_token& stop) {
   Frame frame = monitor_.newest();
   const std::string phase = text(frame.status, "phase");
   if (phase.empty() || phase == "starting" || phase == "done") return;
+  if (!field(frame.status, "exit").is_null()) return;
   for (const std::string& address : addresses_) {
     const auto status =
         runtime::ask_host(address, {token_}, runtime::AskStatus{}, kStatusTimeout, stop);

@@ -6,7 +6,7 @@ const SUBSTITUTES_NAMED = 3;
 const PARTITIONS_NAMED = 12;
 const HOSTS_LISTED = 8; // For each partition of the status.
 const STALENESS_BARS = 40;
-const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
+const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["late", "warn"], ["back", "good"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
 
 // Returns the share of the pushes in each bar, which covers `width` values. It is empty if the run has no such histogram.
 function stalenessOf(run, width) {
@@ -42,7 +42,7 @@ const tableOf = (columns, rows) => el("div.scroll", { tabindex: 0 }, el("table",
 function stallsOf(run, isCompared) {
   const total = (name) => sum(listOf(run.field("lateness")).map((worker) => worker[name]));
   const names = (ranks) => ranks.slice(0, SUBSTITUTES_NAMED).map((rank) => run.workerName(rank)).join(", ") + (ranks.length > SUBSTITUTES_NAMED ? " and others" : "");
-  const lasts = (stall) => !isOver(run) && run.byRank.get(stall.rank)?.state === "late" && stall === run.stalls.findLast(({ rank }) => rank === stall.rank);
+  const lasts = (stall) => !run.state.over && run.byRank.get(stall.rank)?.state === "late" && stall === run.stalls.findLast(({ rank }) => rank === stall.rank);
   const reveal = (stall) => laneWindow.reveal(run, stall.seconds, Math.max(stall.late_seconds ?? run.end - stall.seconds, 4 * stall.cost_seconds));
   const columns = [
     ["At", (stall) => el("button", { title: `Show ${durationText(stall.late_seconds ?? run.end - stall.seconds)} from step ${stall.step} in the timeline`, onclick: () => reveal(stall) }, clockText(stall.seconds))],
@@ -146,21 +146,11 @@ function showEvents({ runs, live }) {
       : live && runs.length > 0 && el("p.empty", "Nothing has happened yet."));
 }
 
-// Returns a sentence for each lost process and skipped batch.
-function lossesOf({ summary }) {
-  const unit = summary?.ledger?.unit ?? "samples";
-  return [
-    ...listOf(summary?.failures).map((failure) => `${failure.role} ${failure.rank ?? ""} at ${clockText(failure.at_seconds)}`
-      + `${isNumber(failure.at_step) ? `, step ${failure.at_step}` : ""}: ${failure.text || failure.cause}`),
-    ...listOf(summary?.skipped).map((batch) => `${countText(batch.count)} ${unit} from position ${batch.begin} were skipped: ${batch.why}`),
-  ];
-}
-
 function showResults({ runs }) {
   const tables = runs.map((run) => new Map(run.table));
   const names = [...new Set(tables.flatMap((table) => [...table.keys()]))];
   const cell = (table, name) => String(table.get(name) || MISSING);
-  const losses = runs.flatMap((run) => lossesOf(run).map((text) => el("li", runs.length > 1 && `${run.label}: `, sentence(text))));
+  const losses = runs.flatMap((run) => run.losses.map((text) => el("li", runs.length > 1 && `${run.label}: `, sentence(text))));
   section("results", names.length || losses.length ? "Results" : "Configuration", null,
     names.length > 0 && (runs.length === 1
       ? el("dl", names.map((name) => el("div", el("dt", String(name)), el("dd", cell(tables[0], name)))))

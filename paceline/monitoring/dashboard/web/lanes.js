@@ -20,11 +20,11 @@ function prepareCanvas(canvas, width, height) {
 
 const toPixel = (x) => Math.round(x * devicePixelRatio) / devicePixelRatio;
 
-// Cuts the middle out of a text that is too wide. Names of machines tend to differ at their end.
+// Cuts the end off a text that is too wide. A worker's name begins with its rank.
 function fitText(ctx, text, width) {
   let fitted = text.slice(0, 80);
   for (let kept = Math.min(text.length, 40) - 1; kept > 3 && ctx.measureText(fitted).width > width; kept--) {
-    fitted = `${text.slice(0, kept - Math.min(5, kept >> 1))}…${text.slice(-Math.min(5, kept >> 1))}`;
+    fitted = `${text.slice(0, kept)}…`;
   }
   return fitted;
 }
@@ -52,7 +52,7 @@ class LaneView {
     const all = this.element.clientWidth;
     const isNarrow = all < 560;
     const count = run.ranks.length;
-    Object.assign(this, { run, from: from + this.offset, to: to + this.offset, longest, left: isNarrow ? 66 : 112 });
+    Object.assign(this, { run, from: from + this.offset, to: to + this.offset, longest, left: isNarrow ? 74 : 150 });
     this.width = all - this.left - (isNarrow ? 40 : 56);
     if (this.width <= 0) return;
     this.pitch = clamp(Math.floor((isCompared ? 150 : 230) / count), count <= 24 ? 16 : clamp(Math.floor((isCompared ? 300 : 400) / count), 1, 16), isCompared ? 28 : 40);
@@ -118,7 +118,7 @@ class LaneView {
         const width = (waits ?? 0) * (all - this.left - this.width - 8);
         ctx.fillRect(all - width, toPixel(top), width, toPixel(top + height) - toPixel(top));
       } else {
-        Object.assign(ctx, { textAlign: "left", fillStyle: worker && isAbsent(run, worker) ? faint : ink });
+        Object.assign(ctx, { textAlign: "left", fillStyle: worker?.shown.absent ? faint : ink });
         ctx.fillText(fitText(ctx, run.workerName(rank), this.left - 8), 0, top + height / 2 + 0.5);
         Object.assign(ctx, { textAlign: "right", fillStyle: waits >= 0.25 ? warn : dim });
         ctx.fillText(percentText(waits), all, top + height / 2 + 0.5);

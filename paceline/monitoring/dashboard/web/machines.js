@@ -2,17 +2,7 @@
 
 const ROWS_SHOWN = 8;
 
-function machineCell(run, worker, isLive) {
-  const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
-  const isUnknown = worker.state === "unknown";  // The status is outdated.
-  const tone = isAbsent(run, worker) || isUnknown ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
-  const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
-  const state = isAbsent(run, worker) ? absence : isUnknown ? "no contact" : worker.idle ? "idle" : hasAlert && "see the alert";
-  const stall = isLive && !isOver(run) && isBehind(worker) && el("span.note", worker.state.replace("_", " "));
-  const name = run.workerName(worker.rank);
-  const notes = [!new RegExp(`(#|^worker )${worker.rank}$`).test(name) && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
-  return [el(`span.state.${tone}`, name), stall, el("div.note", notes.filter(Boolean).join(" · "))];
-}
+const machineCell = (_, { shown }) => [el(`span.state.${shown.tone}`, shown.name), el("div.note", shown.text)];
 
 function memoryCell({ memory_bytes: used, memory_total_bytes: total }) {
   return [bytesText(used), total > 0 && el("span.note", ` of ${bytesText(total)}`)];
@@ -24,7 +14,7 @@ function machineColumns(run, isLive) {
   const withUnit = (unit) => (value) => [numberText(value, 3), el("span.note", ` ${unit}`)];
   const speed = run.workers.some((worker) => isNumber(worker.samples_per_second)) ? "samples" : "steps";
   return [
-    { name: "Machine", kind: "machine", value: (worker) => worker.rank, cell: (_, worker) => machineCell(run, worker, isLive) },
+    { name: "Machine", kind: "machine", value: (worker) => worker.rank, cell: machineCell },
     { name: "Device", kind: "text", value: (worker) => worker.device || null, cell: String },
     isLive && { name: "Speed", value: (worker) => worker[`${speed}_per_second`], cell: withUnit(`${speed}/s`) },
     !isLive && { name: "Steps", value: (worker) => worker.steps, cell: countText },
@@ -61,7 +51,7 @@ class Machines {
   }
 
   table(run) {
-    const columns = machineColumns(run, this.page.live && !run.summary);
+    const columns = machineColumns(run, !run.state.over);
     const isLong = run.workers.length > 1.5 * ROWS_SHOWN;
     const order = this.order ?? { name: isLong ? "Waits" : "Machine", sign: 1 };
     const valueOf = columns.find((column) => column.name === order.name)?.value ?? ((worker) => worker.rank);
@@ -72,7 +62,7 @@ class Machines {
     const heading = ({ name, kind = "number" }) => el(`th.${kind}`,
       { scope: "col", "aria-sort": name === order.name && (order.sign > 0 ? "ascending" : "descending") },
       el("button", { onclick: () => this.change({ order: { name, sign: name === order.name ? -order.sign : 1 } }) }, name));
-    const row = (worker) => el(isAbsent(run, worker) ? "tr.absent" : "tr", columns.map(({ name, kind = "number", value, cell }) =>
+    const row = (worker) => el(worker.shown.absent ? "tr.absent" : "tr", columns.map(({ name, kind = "number", value, cell }) =>
       el(`td.${kind}`, { "data-name": name }, isShown(value(worker)) ? cell(value(worker), worker) : MISSING)));
     return [
       el("div.scroll", el("table.machines",

@@ -57,7 +57,7 @@ async function refresh() {
 }
 
 async function poll() {
-  if (!document.hidden || !page.runs.length) await refresh();
+  await refresh(); // Also in a hidden tab, because the server ends with the run.
   if (page.live) setTimeout(poll, POLL_MS);
 }
 

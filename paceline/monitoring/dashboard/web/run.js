@@ -37,14 +37,17 @@ class Run {
     this.label = String(data.label || this.name);
     this.status = data.status ?? {};
     this.summary = data.summary ?? null;
+    this.state = data.state;
     this.seconds = data.seconds;
+    this.trainingSeconds = data.training_seconds;
+    this.losses = listOf(data.losses);
     this.staleSeconds = data.stale_seconds;
     this.table = listOf(data.table);
     this.config = data.config;
     const { backward_loss: loss, ...logged } = data.curves ?? {};
     this.curves = new Map(Object.entries(loss ? { loss, ...logged } : logged));  // A script's own `loss` wins.
     this.events = listOf(data.events);
-    this.workers = listOf(this.status.workers);
+    this.workers = listOf(this.status.workers).map((worker, i) => ({ ...worker, shown: this.state.workers[i] }));
     this.byRank = new Map(this.workers.map((worker) => [worker.rank, worker]));
     const offset = data.clock?.offset ?? 0;  // The status counts from the present leader's first step.
     this.stalls = listOf(this.field("stalls")).map((stall) => ({ ...stall, seconds: offset + stall.at_seconds }));
@@ -98,7 +101,7 @@ class Run {
   }
 
   workerName(rank) {
-    return String(this.byRank.get(rank)?.machine || `worker ${rank}`);
+    return String(this.byRank.get(rank)?.shown.name || `worker ${rank}`);
   }
 
   // Returns the shares of all workers' time, or null.
@@ -113,9 +116,6 @@ class Run {
   }
 }
 
-const isOver = (run) => Boolean(run.summary) || run.status.phase === "done";
-const isAbsent = (run, worker) => worker.present === false && !isOver(run);
-const isBehind = (worker) => ["late", "catching_up"].includes(worker.state);
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
 
 // Returns a bar that shows the shares of the states.

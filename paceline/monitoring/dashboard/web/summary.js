@@ -1,6 +1,6 @@
 // This file shows the top of the page: the state of a run or a comparison of several, and the alerts.
 
-const SILENT_AFTER_SECONDS = 5;
+const NO_CONNECTION = { text: "No connection", tone: "warn" };
 const ALERTS_SHOWN = 4;
 const MAX_CARDS_PER_ROW = 5;
 const VERDICTS = new Map([
@@ -10,21 +10,8 @@ const MODE_NAMES = new Map([
   ["alone", "One worker alone"], ["synchronous", "Synchronous data-parallel"], ["local", "Local SGD"],
 ]);
 
-const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition", "majority"].includes(alert.kind);
-const isSilent = (run) => run.staleSeconds > SILENT_AFTER_SECONDS && run.status.phase === "training";
-
-// Returns the run's state as a word and a tone.
-function stateOf(run, page) {
-  const exit = run.summary?.exit;
-  if (exit === "interrupted" || exit === "terminated") return ["Stopped", "quiet"];
-  if (exit && exit !== "ok") return ["Failed", "bad"];
-  if (isOver(run)) return ["Finished", "good"];
-  if (!page.live) return ["Ended", "quiet"];  // A machine that has joined gets no summary.
-  if (page.trouble) return ["No connection", "warn"];
-  if (isSilent(run)) return ["Silent", "warn"];
-  const phase = String(run.status.phase ?? "starting");
-  return [phase.charAt(0).toUpperCase() + phase.slice(1), ["waiting", "silent"].includes(phase) ? "warn" : "good.live"];
-}
+const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition", "holder", "majority"].includes(alert.kind);
+const isSilent = (run) => run.state.name === "overdue";
 
 function subtitle(run) {
   const { model, data, servers, seed, resumed } = run.summary ?? {};
@@ -32,7 +19,7 @@ function subtitle(run) {
   const all = run.workers.length || run.summary?.workers;
   return [
     model && (data ? `${model} on ${data}` : model),
-    all > 0 && (isOver(run) || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
+    all > 0 && (run.state.over || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
     servers > 0 && plural(servers, "server"),
     isNumber(seed) && `seed ${seed}`,
     resumed && "resumed",
@@ -58,23 +45,22 @@ function speedFigure(run) {
 
 function runSummary(run, page) {
   const { step, total_steps: total, progress, seconds_left: left } = run.status;
-  const [state, tone] = stateOf(run, page);
-  const hasEnded = isOver(run) || !page.live;
+  const hasEnded = run.state.over;
+  const { text: state, tone, calm: isCalm } = page.trouble && !hasEnded ? NO_CONNECTION : run.state;
   const isCurrent = !hasEnded && tone !== "warn";
   const speedup = run.field("speedup");
-  const seconds = run.summary?.seconds ?? run.seconds;
+  const seconds = run.trainingSeconds;
   const time = run.field("time");
   const reason = run.field("reason");
   // The reason describes the lasting plan, and the mode may differ from it during a stall.
-  const behind = run.workers.filter(isBehind).length;
-  const mode = behind > 0 ? !hasEnded && `${plural(behind, "worker")} behind` : MODE_NAMES.get(run.field("mode"));
+  const behind = run.workers.filter((worker) => worker.shown.behind).length;
+  const mode = behind > 0 ? `${plural(behind, "worker")} behind` : MODE_NAMES.get(run.field("mode"));
   const chips = [run.field("policy") ?? (reason && mode), run.field("code")]
     .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
   const waiting = run.timeShares()?.[WAITING];
   const verdict = run.field("mode") && VERDICTS.get(run.field("verdict"));
   const learnsAsAlone = run.field("exact") === true || run.field("verdict") === "similar";
-  const isCalm = tone === "good.live" && !listOf(run.status.alerts).some((alert) => alert.active !== false);
   return el("div.card.hero",
     el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
     el("div.figures",
@@ -84,7 +70,7 @@ function runSummary(run, page) {
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
         : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),
-      hasEnded ? figure("Training time", durationText(time?.run_seconds ?? seconds), isNumber(run.summary?.seconds_to_target) && `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}`)
+      hasEnded ? figure("Training time", durationText(seconds), isNumber(run.summary?.seconds_to_target) && `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}`)
         : figure("ETA", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
       hasEnded || isCurrent ? speedFigure(run) : figure("Throughput", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),

@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/history/worker_states.h"
+#include "paceline/monitoring/report/run_state.h"
 
 namespace paceline::monitoring {
 namespace {
@@ -14,13 +15,15 @@ struct EventKind {
   std::string_view name;
   std::ptrdiff_t max_count;  // Limit for the kind. All limits add up to 1,000.
 };
-constexpr std::array<EventKind, 7> kEventKinds = {{{"joined", 250},
-                                                   {"left", 250},
+constexpr std::array<EventKind, 9> kEventKinds = {{{"joined", 200},
+                                                   {"left", 200},
                                                    {"choice", 120},
                                                    {"checkpoint", 120},
                                                    {"alert", 200},
                                                    {"coordinator", 50},
-                                                   {"ended", 10}}};
+                                                   {"ended", 10},
+                                                   {"late", 50},
+                                                   {"back", 50}}};
 constexpr std::size_t kEventTextBytes = 512;
 
 // The measurements in a reason change all the time. That is not a new plan, and neither is another
@@ -71,11 +74,36 @@ void EventLog::compare_workers(const Json& status, double now, bool is_news) {
     if (is_present == is_present_[*rank]) continue;
     is_present_[*rank] = is_present;
     if (!is_news) continue;
-    std::string machine = text(worker, "machine");
-    machine = machine.substr(0, machine.find(" #"));  // The status may append the rank.
     add(is_present ? Kind::Joined : Kind::Left, now, rank,
-        cat("worker ", *rank, machine.empty() ? "" : " on ", machine,
-            is_present ? " joined" : " left"));
+        cat(worker_name(worker), is_present ? " joined" : " left"));
+  }
+}
+
+void EventLog::compare_stalls(const Json& before, const Json& status, double now, double offset) {
+  const Json& earlier = list(before, "stalls");
+  const Json& workers = list(status, "workers");
+  for (const Json& stall : list(status, "stalls")) {
+    const Json& rank = field(stall, "rank");
+    const auto known = std::ranges::find_if(earlier, [&](const Json& each) {
+      return field(each, "at_seconds") == field(stall, "at_seconds") && field(each, "rank") == rank;
+    });
+    const bool is_new = known == earlier.end();
+    const std::optional<double> away = number(stall, "late_seconds");
+    const bool has_ended = away && (is_new || !number(*known, "late_seconds"));
+    if (!is_new && !has_ended) continue;
+    const auto worker = std::ranges::find_if(
+        workers, [&](const Json& each) { return field(each, "rank") == rank; });
+    if (worker == workers.end()) continue;
+    const double at = offset + number(stall, "at_seconds").value_or(0);
+    if (is_new) {
+      add(Kind::Late, std::clamp(at, 0.0, now), lane_of(rank),
+          cat(worker_name(*worker), " stalled", at_step_text(stall), ", and the others took over"));
+    }
+    // A stall also ends when the run loses the worker.
+    if (has_ended && field(*worker, "present") != false) {
+      add(Kind::Back, std::clamp(at + *away, 0.0, now), lane_of(rank),
+          cat(worker_name(*worker), " is back after ", fixed(*away, 1), " s"));
+    }
   }
 }
 
@@ -91,6 +119,7 @@ void EventLog::compare(const Json& before, const Json& status, double now, doubl
   if (!is_starting(status))
     compare_workers(status, now,
                     last_seconds_ > 0 && !list_grows && phase != "finishing" && phase != "done");
+  compare_stalls(before, status, now, offset);
   last_seconds_ = now;
 
   if (std::string choice = choice_key(status); !choice.empty() && choice != choice_) {

@@ -22,7 +22,17 @@ class EventLog {
   static EventLog from_json(const Json& json, const Json& status, double now);
 
  private:
-  enum class Kind : std::uint8_t { Joined, Left, Choice, Checkpoint, Alert, Coordinator, Ended };
+  enum class Kind : std::uint8_t {
+    Joined,
+    Left,
+    Choice,
+    Checkpoint,
+    Alert,
+    Coordinator,
+    Ended,
+    Late,
+    Back
+  };
   struct Event {
     Kind kind;
     double seconds;
@@ -32,6 +42,7 @@ class EventLog {
 
   void add(Kind kind, double seconds, std::optional<std::size_t> rank, std::string_view text);
   void compare_workers(const Json& status, double now, bool is_news);
+  void compare_stalls(const Json& before, const Json& status, double now, double offset);
 
   std::vector<Event> events_;  // Ordered by time.
   // A new coordinator's first statuses have no workers and no choice, so the log remembers both.

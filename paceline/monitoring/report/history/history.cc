@@ -65,13 +65,19 @@ void History::add(const Frame& frame) {
   status_ = std::move(status);
 }
 
+void History::resume() {
+  status_ = nullptr;
+  began_ = 0;
+  resumed_ = offset_ = seconds_;
+}
+
 const Json& History::status() const { return status_; }
 
 Json History::to_json(std::optional<double> since) const {
   // An ordered object copies its members when it grows, so each gets its keys first.
   Json run = {{"name", field(status_, "run")},
               {"seconds", seconds_},
-              {"clock", {{"offset", offset_}, {"began", began_}}},
+              {"clock", {{"offset", offset_}, {"began", began_}, {"resumed", resumed_}}},
               {"status", nullptr},
               {"curves", Json::object()},
               {"timeline",
@@ -103,6 +109,7 @@ Result<History> History::from_json(const Json& json) {
   const double offset = number(field(json, "clock"), "offset").value_or(0);
   const double began = number(field(json, "clock"), "began").value_or(0);
   history.offset_ = std::clamp(offset, -kMaxSeconds, *seconds);
+  history.resumed_ = std::clamp(number(field(json, "clock"), "resumed").value_or(0), 0.0, *seconds);
   history.began_ = is_run_time(began) ? began : 0;
   if (field(json, "status").is_object()) history.status_ = valid_json(field(json, "status"));
   for (const auto& [name, points] : curves.get_ref<const Json::object_t&>()) {

@@ -22,6 +22,9 @@ class History {
   // Frames may be missing. After a change of the leader their times begin anew.
   void add(const Frame& frame);
 
+  // The next frames are those of a run that resumes this one. Its time 0 is the present.
+  void resume();
+
   // Returns the last frame's status, or null before the first one.
   const Json& status() const;
 
@@ -39,6 +42,7 @@ class History {
   double seconds_ = 0;  // The time of the last frame on the history's own clock.
   double offset_ = 0;   // The present leader's time 0, on the history's clock.
   double began_ = 0;    // The present leader's time 0, as Unix time.
+  double resumed_ = 0;  // The present run's time 0, on the history's clock.
   std::map<std::string, Curve> curves_;
   RecentSpans spans_;
   Overview overview_;

@@ -1,11 +1,13 @@
 #include "paceline/monitoring/report/observer/advice.h"
 
 #include <algorithm>
+#include <map>
 #include <tuple>
 #include <utility>
 
 #include "paceline/base/text.h"
 #include "paceline/lockstep/planner/choice.h"
+#include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/summary.h"
 
 namespace paceline::monitoring {
@@ -56,7 +58,7 @@ std::string advice_on_waiting(const Json& status) {
   }
   const Json* const straggler = straggler_of(workers);
   const std::string whom =
-      straggler != nullptr ? cat(", mostly for ", text(*straggler, "machine")) : "";
+      straggler != nullptr ? cat(", mostly for ", worker_name(*straggler)) : "";
   const std::string policy = text(status, "policy");
   const std::string_view family = family_of(policy);
   if (text(status, "code") != "none" && !list(status, "partitions").empty()) {
@@ -76,32 +78,25 @@ std::string advice_on_waiting(const Json& status) {
   return cat(whom, ": they synchronize less often with a larger batch, which changes the training");
 }
 
-}  // namespace
-
-std::string policy_reason(std::string_view policy, bool is_coded) {
-  constexpr std::pair<std::string_view, std::string_view> kRules[] = {
-      {"bsp", "the workers synchronize before each update"},
-      {"asp", "nobody waits for another worker"},
-      {"ssp", "a worker waits when it is too far ahead of the slowest one"},
-      {"dssp", "a worker waits when another worker's gradient would become too stale"},
-      {"elastic_bsp", "fast workers make more steps than slow ones between two barriers"},
-      {"ringmaster", "nobody waits, and the servers drop gradients that are too stale"},
-      {"k_sync", "each update takes the first gradients that arrive"},
-      {"backup", "nobody waits for the slowest workers"}};
-  std::string reason = cat("the workers push their gradients under the policy ", policy);
-  for (const auto& [family, rule] : kRules) {
-    if (family != family_of(policy)) continue;
-    reason += cat(": ", is_coded ? "a gradient code replaces the slowest workers" : rule);
+// A policy may hide a slow worker, because nobody waits for it.
+std::string slowest_worker_text(const Json& status) {
+  constexpr double kMinSlowdown = 2;
+  if (text(status, "code") != "none" || !list(status, "partitions").empty()) return {};
+  std::multimap<double, const Json*> by_speed;  // In samples per second, if it never waited.
+  for (const Json& worker : list(status, "workers")) {
+    const double steps = number(worker, "steps_per_second").value_or(0);
+    const double alone = number(worker, "steps_per_second_alone").value_or(0);
+    const double samples = number(worker, "samples_per_second").value_or(0);
+    if (steps > 0 && alone > 0 && samples > 0) by_speed.emplace(alone * samples / steps, &worker);
   }
-  return reason;
+  if (by_speed.empty()) return {};
+  const double slowdown = by_speed.rbegin()->first / by_speed.begin()->first;
+  if (slowdown < kMinSlowdown) return {};
+  return cat(" The straggler is ", worker_name(*by_speed.begin()->second), ", which is ",
+             fixed(slowdown, 1), " times slower than the fastest worker.");
 }
 
-std::string how_to_send_less(const AdviceSettings& settings) {
-  return cat("a larger batch (which changes the training)",
-             settings.has_network ? " or a faster network" : "");
-}
-
-std::string advice(const Json& status, const AdviceSettings& settings) {
+std::string advice_on_time(const Json& status, const AdviceSettings& settings) {
   constexpr double kMinSeconds = 3;
   constexpr double kBusy = 0.85;
   const Json& time = field(status, "time");
@@ -139,6 +134,36 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
   }
   return cat("The workers are away ", part("away"),
              " of the time, because some have left or were lost: bring their machines back.");
+}
+
+}  // namespace
+
+std::string policy_reason(std::string_view policy, bool is_coded) {
+  constexpr std::pair<std::string_view, std::string_view> kRules[] = {
+      {"bsp", "the workers synchronize before each update"},
+      {"asp", "nobody waits for another worker"},
+      {"ssp", "a worker waits when it is too far ahead of the slowest one"},
+      {"dssp", "a worker waits when another worker's gradient would become too stale"},
+      {"elastic_bsp", "fast workers make more steps than slow ones between two barriers"},
+      {"ringmaster", "nobody waits, and the servers drop gradients that are too stale"},
+      {"k_sync", "each update takes the first gradients that arrive"},
+      {"backup", "nobody waits for the slowest workers"}};
+  std::string reason = cat("the workers push their gradients under the policy ", policy);
+  for (const auto& [family, rule] : kRules) {
+    if (family != family_of(policy)) continue;
+    reason += cat(": ", is_coded ? "a gradient code replaces the slowest workers" : rule);
+  }
+  return reason;
+}
+
+std::string how_to_send_less(const AdviceSettings& settings) {
+  return cat("a larger batch (which changes the training)",
+             settings.has_network ? " or a faster network" : "");
+}
+
+std::string advice(const Json& status, const AdviceSettings& settings) {
+  const std::string on_time = advice_on_time(status, settings);
+  return on_time.empty() ? "" : on_time + slowest_worker_text(status);
 }
 
 }  // namespace paceline::monitoring

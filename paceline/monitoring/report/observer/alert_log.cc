@@ -84,6 +84,10 @@ StatusAlert alert_of(const core::Failure& failure, double seconds, const core::R
 AlertLog::AlertLog(const Json& before) {
   for (const Json& each : list(before, "alerts")) {
     const std::string kind = text(each, "kind");
+    if (const auto at = number(each, "at_seconds"); at && kind == "lost") {
+      newest_failure_ = std::max(newest_failure_, *at);
+      if (number(each, "step")) failure_steps_[*at] = whole_number(each, "step");
+    }
     if (kind != "silent" && kind != "loss" && kind != "checkpoint" && kind != "network" &&
         kind != "partition" && kind != "last_copy")
       continue;
@@ -95,6 +99,13 @@ AlertLog::AlertLog(const Json& before) {
     if (const auto rank = number(each, "rank")) alert.rank = static_cast<std::uint32_t>(*rank);
     conditions_.push_back({alert, alert.at});
   }
+}
+
+void AlertLog::note_failures(std::span<const core::Failure> failures, std::uint64_t step) {
+  if (failures.empty() || to_seconds(failures.back().at) <= newest_failure_) return;
+  newest_failure_ = to_seconds(failures.back().at);
+  if (failure_steps_.size() >= kMaxAlerts) failure_steps_.erase(failure_steps_.begin());
+  failure_steps_[newest_failure_] = step;
 }
 
 void AlertLog::raise(StatusAlert alert) {
@@ -134,7 +145,9 @@ Json AlertLog::to_json(double seconds, const core::RunStats& stats,
     alerts.push_back(alert_of(warning, seconds, stats));
   const std::span failures(stats.failures);
   for (const core::Failure& failure : failures.last(std::min(failures.size(), kMaxAlerts))) {
-    alerts.push_back(alert_of(failure, seconds, stats, workers));
+    StatusAlert& alert = alerts.emplace_back(alert_of(failure, seconds, stats, workers));
+    const auto step = failure_steps_.find(alert.at);
+    if (alert.rank && step != failure_steps_.end()) alert.step = step->second;
   }
   for (const Condition& known : conditions_) alerts.push_back(known.alert);
   std::ranges::stable_sort(alerts, {}, &StatusAlert::at);
@@ -150,6 +163,7 @@ Json AlertLog::to_json(double seconds, const core::RunStats& stats,
             {"text", alert.text},
             {"fix", alert.fix},
             {"at_seconds", alert.at},
+            {"step", or_null(alert.step)},
             {"active", alert.is_active}};
   });
 }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <span>
 #include <string>
@@ -19,6 +20,7 @@ struct StatusAlert {
   std::string fix = {};
   double at = 0;  // seconds
   bool is_active = true;
+  std::optional<std::uint64_t> step = {};  // The run's step at the loss of a worker.
 };
 
 // An AlertLog lists what went wrong in a run. Some alerts follow from the coordinator's statistics.
@@ -35,6 +37,9 @@ class AlertLog {
   void clear(std::string_view kind, std::optional<std::uint32_t> rank = {});
   bool is_active(std::string_view kind, std::optional<std::uint32_t> rank = {}) const;
 
+  // Remembers the run's `step` for the failures that are new.
+  void note_failures(std::span<const core::Failure> failures, std::uint64_t step);
+
   struct Worker {
     std::string machine;
     std::optional<double> joined;  // Time of its last admission.
@@ -49,6 +54,8 @@ class AlertLog {
     double held = 0;  // Time at which it was last raised.
   };
   std::vector<Condition> conditions_;
+  std::map<double, std::uint64_t> failure_steps_;  // By the failure's time in seconds.
+  double newest_failure_ = 0;                      // seconds
 };
 
 }  // namespace paceline::monitoring

@@ -84,6 +84,7 @@ Observer::Observer(Options options)
       began_(options_.before.began),
       alerts_(options_.before.status),
       partitions_(options_.before.status),
+      stalls_(options_.before.status),
       checkpoints_(
           static_cast<std::uint64_t>(number(options_.before.status, "checkpoints").value_or(0))) {
   const Json& before = options_.before.status;
@@ -99,6 +100,8 @@ Observer::Observer(Options options)
 
 bool Observer::on_input(Time now, const core::Input& input, const core::RunStats& stats) {
   add_workers(now, stats);
+  note_incidents(stats);
+  last_input_ = now;
   const auto* received = std::get_if<core::Received>(&input);
   const auto* telemetry = received ? std::get_if<protocol::Telemetry>(&received->message) : nullptr;
   if (received && received->from.role == Role::Worker && received->from.index < workers_.size()) {
@@ -197,7 +200,14 @@ Observer::Progress Observer::progress_of(const core::RunStats& stats) const {
   return progress;
 }
 
-void Observer::measure(Time now, const core::RunStats& stats, const Progress& progress) {
+// The statistics have last changed with the input before, so the step is still that of the change.
+void Observer::note_incidents(const core::RunStats& stats) {
+  const std::uint64_t step = progress_of(stats).step;
+  stalls_.watch(last_input_, stats, step);
+  if (stats.training) alerts_.note_failures(stats.failures, step);
+}
+
+void Observer::note_presence(Time now, const core::RunStats& stats) {
   const double seconds = to_seconds(now);
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     WorkerWatch& worker = workers_[rank];
@@ -208,8 +218,12 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
     if (stats.workers[rank].state == StatsState::Idle) means_.mark_idle(rank);
     if (stats.training && worker.is_present()) worker.measure(seconds, stats.workers[rank]);
   }
+}
+
+void Observer::measure(Time now, const core::RunStats& stats, const Progress& progress) {
+  const double seconds = to_seconds(now);
   if (!stats.training) return;
-  if (waits_for_partitions(stats)) {  // The wait must not lower the speeds after it.
+  if (partitions_.is_waiting()) {  // The wait must not lower the speeds after it.
     applied_ = worker_steps_ = {};
     return forecast_.restart();
   }
@@ -228,7 +242,8 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
   if (began_ == 0 && stats.training) began_ = options_.epoch + to_seconds(stats.started);
   Frame frame{.began = began_, .seconds = began_ != 0 ? to_seconds(now - stats.started) : 0};
   const Progress progress = progress_of(stats);
-  measure(now, stats, progress);
+  note_incidents(stats);
+  note_presence(now, stats);
   if (began_ != 0) {
     lanes_.drain_into(frame, stats);
     add_points(frame, stats, progress.step);
@@ -236,7 +251,8 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
   watch_silence(now, frame.seconds, stats);
   watch_loss(frame);
   watch_checkpoints(frame.seconds, stats);
-  partitions_.watch(frame.seconds, stats, alerts_);
+  partitions_.watch(frame.seconds, to_seconds(now - stats.last_applied), stats, alerts_);
+  measure(now, stats, progress);
   frame.status = status_of(now, frame.seconds, stats, progress, hosts);
   watch_network(frame, stats);
   add_speed_points(frame, progress.step);
@@ -326,7 +342,9 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
                               loss != metrics_.end() ? std::optional(loss->second) : std::nullopt));
   if (!stats.lockstep) {
     status["reason"] = policy_reason(policy, config.code.scheme != "none");
+    status["stalls"] = stalls_.to_json();
   }
+  status["min_hosts"] = config.cluster.min_machines;
   // A run that resumes knows only its batches, until a script says how many make a step.
   const bool is_unknown =
       config.is_script() && !has_trained_ && script_.step_batches == 0 && progress.step > 0;
@@ -358,7 +376,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   add_speed(status, stats, batch_samples);
   status["time"] = time_json(stats);
   status["advice"] = or_null(advice(status, settings_of(stats)));
-  if (waits_for_partitions(stats)) mark_as_waiting(status);
+  if (partitions_.is_waiting()) mark_as_waiting(status);
   return status;
 }
 
@@ -391,7 +409,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     const WorkerWatch& watch = workers_[rank];
     const std::string& host = host_of(rank);
     WorkerWatch::Rates rates = watch.rates();
-    if (its.state == StatsState::Idle) rates = {0.0, 0.0, 0.0};
+    if (its.state == StatsState::Idle || its.state == StatsState::Late) rates = {0.0, 0.0, 0.0};
     const auto steps = rate_of(stats, rates.steps, real(its.steps));
     const auto busy = rate_of(stats, rates.busy, to_seconds(its.busy));
     const auto trained = rate_of(stats, rates.positions, real(its.applied.samples));

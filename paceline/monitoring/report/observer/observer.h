@@ -17,6 +17,7 @@
 #include "paceline/monitoring/report/observer/metric_means.h"
 #include "paceline/monitoring/report/observer/pace.h"
 #include "paceline/monitoring/report/observer/partition_status.h"
+#include "paceline/monitoring/report/observer/policy_stalls.h"
 #include "paceline/monitoring/report/observer/worker_watch.h"
 #include "paceline/store/run_spec.h"
 
@@ -66,6 +67,8 @@ class Observer {
   void take(Time now, std::uint32_t rank, const protocol::Telemetry& telemetry);
   std::uint64_t batches_per_step(const core::RunStats& stats) const;
   Progress progress_of(const core::RunStats& stats) const;
+  void note_incidents(const core::RunStats& stats);
+  void note_presence(Time now, const core::RunStats& stats);
   void measure(Time now, const core::RunStats& stats, const Progress& progress);
 
   void add_points(Frame& frame, const core::RunStats& stats, std::uint64_t step);
@@ -89,11 +92,13 @@ class Observer {
   const Options options_;
   double began_;
   bool has_trained_ = false;  // under this coordinator
+  Time last_input_{};
 
   Lanes lanes_;
   MetricMeans means_;
   AlertLog alerts_;
   PartitionStatus partitions_;
+  PolicyStalls stalls_;
   std::vector<WorkerWatch> workers_;
   protocol::Telemetry script_;  // The script's counts of steps, without metrics.
   Rate applied_;

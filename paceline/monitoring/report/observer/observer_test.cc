@@ -9,6 +9,7 @@
 #include "paceline/base/json.h"
 #include "paceline/monitoring/report/prometheus.h"
 #include "paceline/monitoring/report/status_text.h"
+#include "paceline/monitoring/report/summary.h"
 
 namespace paceline::monitoring {
 namespace observer_test {
@@ -265,6 +266,45 @@ TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   EXPECT_THAT(status("alerts"), IsEmpty());
 }
 
+TEST_F(ObserverTest, AStallUnderAPolicyIsListedAndHasNoSpeed) {
+  stats_.lockstep.reset();
+  begin_training();
+  pass(5s);
+  stats_.workers[1].state = State::Late;
+  stats_.workers[1].late = {.stalls = 1, .cost = 1s};
+  ++stats_.pushes.cancelled;
+  pass(2s);
+  EXPECT_EQ(worker(1)["steps_per_second"], 0);
+  EXPECT_EQ(status("stalls")[0]["late_seconds"], nullptr);
+  stats_.workers[1].state = State::Computing;
+  stats_.workers[1].late.away = 2s;
+  pass(1s);
+  start_observer();
+  pass(1s);
+  EXPECT_EQ(status("stalls"), Json::parse(R"([{"rank": 1, "at_seconds": 4, "step": 55,
+    "substitutes": [0], "late_seconds": 2, "cost_seconds": 1}])"));
+}
+
+TEST_F(ObserverTest, AFailureHasTheStepOfTheRun) {
+  begin_training();
+  pass(5s);
+  stats_.failures.push_back({.node = worker_node({1}), .at = 5s, .at_step = 7});
+  hear(0, protocol::Ping{});
+  pass(5s);
+  start_observer();
+  pass(1s);
+  const Json summary = summary_json(config_, stats_, {.status = frame_.status});
+  EXPECT_EQ(summary["failures"][0]["step"], 50);
+}
+
+TEST_F(ObserverTest, AWorkerHasReceivedAtLeastWhatItHasPulled) {
+  begin_training();
+  hear(1, protocol::Telemetry{.received_bytes = 208});
+  hear(1, protocol::Progress{.pulled_bytes = 5000});
+  look();
+  EXPECT_EQ(worker(1)["received_bytes"], 5000);
+}
+
 TEST_F(ObserverTest, AMachineThatHasJoinedAgainIsNoLongerAway) {
   stats_.workers[1].machine = "laptop";
   begin_training();
@@ -493,13 +533,36 @@ TEST_F(PartitionedObserverTest, ARunThatWaitsForAPartitionShowsNoSpeed) {
   EXPECT_THAT(active(), IsEmpty());
 }
 
+TEST_F(PartitionedObserverTest, TheRunWaitsWhileTheLastHolderIsSilent) {
+  silent_ = 0;
+  pass(5s, 0);
+  EXPECT_EQ(status("phase"), "waiting");
+  EXPECT_EQ(status("samples_per_second"), nullptr);
+  EXPECT_EQ(status("alerts")[1]["text"],
+            "the run waits, because no host with partition north answers");
+  silent_.reset();
+  pass(1s);
+  EXPECT_EQ(status("phase"), "training");
+  EXPECT_THAT(active(), IsEmpty());
+}
+
+TEST(AdviceTest, NamesAStragglerForWhichNobodyWaits) {
+  const Json status = Json::parse(R"({"seconds": 60, "code": "none", "time": {"computing": 0.9},
+    "workers": [{"rank": 0, "machine": "vm #0", "steps_per_second": 8, "samples_per_second": 80,
+                 "steps_per_second_alone": 9},
+                {"rank": 1, "machine": "vm #1", "steps_per_second": 3, "samples_per_second": 30,
+                 "steps_per_second_alone": 3}]})");
+  EXPECT_THAT(advice(status, {}), HasSubstr("straggler is worker 1 on vm, which is 3.0 times"));
+}
+
 TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   Json status = Json::parse(R"({"seconds": 60, "policy": "bsp", "code": "none",
     "time": {"computing": 0.6, "sending": 0.1, "waiting": 0.3, "away": 0},
     "workers": [{"machine": "gpu", "seconds": {"computing": 18, "sending": 6, "waiting": 36}},
-                {"machine": "laptop", "seconds": {"computing": 54, "sending": 6}}]})");
-  EXPECT_THAT(advice(status, {}),
-              HasSubstr("wait 30% of the time, mostly for laptop: with `--sync elastic_bsp`"));
+                {"rank": 1, "machine": "laptop", "seconds": {"computing": 54, "sending": 6}}]})");
+  EXPECT_THAT(
+      advice(status, {}),
+      HasSubstr("wait 30% of the time, mostly for worker 1 on laptop: with `--sync elastic_bsp`"));
   status["partition_wait_seconds"] = 15;
   EXPECT_THAT(advice(status, {}), HasSubstr("some partition had no host"));
   status["partition_wait_seconds"] = 0;

@@ -38,6 +38,8 @@ void WorkerWatch::on_received(double seconds, const protocol::Message& message) 
   if (std::holds_alternative<protocol::Enroll>(message) ||
       std::holds_alternative<protocol::Join>(message)) {
     join_requested_ = seconds;
+  } else if (const auto* progress = std::get_if<protocol::Progress>(&message)) {
+    pulled_bytes_ += std::min(progress->pulled_bytes, kMaxByteCount - pulled_bytes_);
   } else if (std::holds_alternative<protocol::Probe>(message) && probe_bytes_ > 0) {
     seconds_per_byte_ = (seconds - probed_) / (2 * std::exchange(probe_bytes_, 0));
   }
@@ -112,7 +114,7 @@ Json WorkerWatch::to_json(double seconds) const {
           {"memory_bytes", null_if_zero(memory_bytes_)},
           {"memory_total_bytes", null_if_zero(memory_total_bytes_)},
           {"sent_bytes", null_if_zero(sent_.total)},
-          {"received_bytes", null_if_zero(received_.total)},
+          {"received_bytes", null_if_zero(std::max(received_.total, pulled_bytes_))},
           {"heard_seconds", heard_ ? Json(std::max(0.0, seconds - *heard_)) : Json()}};
 }
 

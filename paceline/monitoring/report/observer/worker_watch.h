@@ -78,6 +78,7 @@ class WorkerWatch {
   std::uint64_t memory_total_bytes_ = 0;
   ByteCount sent_;
   ByteCount received_;
+  std::uint64_t pulled_bytes_ = 0;  // Each step reports them, so they are ahead of `received_`.
   Rate steps_;
   Rate positions_;
   Rate busy_;

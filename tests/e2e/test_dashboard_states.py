@@ -1,0 +1,212 @@
+"""The dashboard shows the true state of a run and of its workers, in a real browser."""
+
+import contextlib
+import json
+import os
+import re
+import select
+import signal
+import socket
+import socketserver
+import subprocess
+import sys
+import threading
+import urllib.parse
+
+import pytest
+from conftest import DEADLINE, PACELINE, ROOT, endless_script, hear_ctrl_c, wait_for
+
+pytestmark = pytest.mark.full
+
+ENDLESS = ["--set=train.samples=8_000_000", "--set=cluster.lost_after=600"]
+OPEN = "--open=127.0.0.1:0"
+
+
+class Command:
+    """A command of `paceline` in the background."""
+
+    def __init__(self, folder, words):
+        self.folder, self.log = folder, folder / f"{len(list(folder.glob('*.log')))}.log"
+        path = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen(
+                [PACELINE, *words],
+                cwd=folder,
+                env=os.environ | {"PATH": path},
+                stdout=log,
+                stderr=log,
+                preexec_fn=hear_ctrl_c,
+                start_new_session=True,
+            )
+
+    def said(self, pattern):
+        return wait_for(pattern, lambda: re.search(pattern, self.log.read_text()))[1]
+
+    def url(self):
+        return self.said(r"dashboard: (.+)\n")
+
+    def worker_pid(self, rank):
+        processes = json.loads((self.folder / "runs/latest/processes.json").read_text())["processes"]
+        return next(each["pid"] for each in processes if (each["role"], each["rank"]) == ("worker", rank))
+
+    def stop(self):
+        self.process.send_signal(signal.SIGINT)
+        assert self.process.wait(DEADLINE) == 130
+
+
+@pytest.fixture
+def start(tmp_path):
+    commands = []
+
+    def run(*words, host="first"):
+        (tmp_path / host).mkdir(exist_ok=True)
+        commands.append(Command(tmp_path / host, words))
+        return commands[-1]
+
+    yield run
+    for command in commands:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(command.process.pid, signal.SIGKILL)
+        command.process.wait()
+        print(command.log.read_text())
+
+
+@pytest.fixture
+def demo(start, data):
+    return lambda *words: start("train", ROOT / "examples/demo.toml", f"--set=data.path={data}", *words)
+
+
+@pytest.fixture
+def show(browser):
+    errors = []
+
+    def open_page(url):
+        page = browser.new_page()
+        page.set_default_timeout(1000 * DEADLINE)
+        page.on("pageerror", lambda error: errors.append(error.stack))
+        page.on("console", lambda message: errors.append(message.text) if "TypeError" in message.text else None)
+        page.goto(url)
+        return page
+
+    yield open_page
+    assert errors == []
+
+
+@contextlib.contextmanager
+def forwarded(url):
+    """Yields the URL behind another port of the loopback, as `ssh -L` gives it."""
+    target = urllib.parse.urlsplit(url)
+
+    class Forwarder(socketserver.BaseRequestHandler):
+        def handle(self):
+            with contextlib.suppress(OSError), socket.create_connection((target.hostname, target.port)) as server:
+                peers = {self.request: server, server: self.request}
+                while chunk := (source := select.select(list(peers), [], [])[0][0]).recv(65536):
+                    peers[source].sendall(chunk)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as forwarder:
+        forwarder.daemon_threads = True
+        threading.Thread(target=forwarder.serve_forever, daemon=True).start()
+        try:
+            yield target._replace(netloc=f"localhost:{forwarder.server_address[1]}").geturl()
+        finally:
+            forwarder.shutdown()
+
+
+def wait_for_step(page, least):
+    def step():
+        found = re.search(r"step ([\d,]+) of", page.inner_text("#summary"))
+        return found and int(found[1].replace(",", ""))
+
+    return wait_for(f"step {least}", lambda: (seen := step() or 0) >= least and seen)
+
+
+def wait_until(page, expression):
+    wait_for(expression, lambda: page.evaluate(expression))
+
+
+def last_state(page):
+    wait_until(page, "!page.live")
+    return page.inner_text("h1")
+
+
+def test_a_stall_under_a_policy_shows_through_a_forwarded_port(demo, show):
+    run = demo(*ENDLESS)
+    with forwarded(run.url()) as url:
+        page = show(url)
+        wait_for_step(page, 100)
+        pid = run.worker_pid(1)
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            row = page.locator("#machines tbody tr", has_text="worker 1 on")
+            row.filter(has_text="late").locator(".state.warn").wait_for()
+            page.locator("#stalls tr", has_text="worker 1 on").filter(has_text="still late").wait_for()
+            page.locator("#events li", has_text=re.compile("Worker 1 on .* stalled at step")).first.wait_for()
+            assert row.locator("[data-name=Speed]").inner_text() == "0 samples/s"
+            assert "No alerts" not in page.inner_text("#summary")
+            returns = page.locator("#events li", has_text=re.compile("Worker 1 on .* is back after"))
+            earlier = returns.count()  # A busy machine has further stalls.
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        returns.nth(earlier).wait_for()
+
+
+@pytest.mark.parametrize("state", ["Stopped", "Failed"])
+def test_all_hosts_and_watchers_show_how_the_run_has_ended(tmp_path, start, show, state):
+    script = tmp_path / "train.py"
+    script.write_text(endless_script() + f"        assert not os.path.exists({str(tmp_path / 'fail')!r})\n")
+    slowly = ["-n", "1", "--step-floor-ms", "100"]
+    run = start("run", OPEN, "--min-machines", "2", *slowly, script)
+    address = run.said(r"paceline join (\S+)")
+    others = [start("join", address, *slowly, script, host="second"), start("watch", address, host="third")]
+    pages = [show(command.url()) for command in [run, *others]]
+    for page in pages:
+        wait_for_step(page, 5)
+    if state == "Stopped":
+        run.stop()
+    else:
+        (tmp_path / "fail").touch()
+    assert [last_state(page) for page in pages] == 3 * [state]
+
+
+def test_a_hidden_tab_gets_the_end_with_the_runs_step_of_a_failure(demo, show):
+    run = demo(*ENDLESS)
+    page = show(run.url())
+    before = wait_for_step(page, 200)
+    os.kill(run.worker_pid(3), signal.SIGKILL)  # This worker makes a tenth of the steps.
+    page.locator("#events li", has_text="was lost").wait_for()
+    page.evaluate("Object.defineProperty(document, 'hidden', { value: true })")
+    run.stop()
+    assert last_state(page) == "Stopped"
+    failure = page.inner_text("h3:text('What went wrong') + ul")
+    assert before <= int(re.search(r"Worker 3 on .*, step (\d+)", failure)[1]) <= wait_for_step(page, before)
+
+
+def test_a_resumed_run_continues_the_earlier_one(demo, start, show, data):
+    old = demo(*ENDLESS, "--set=train.target_accuracy=0.2", "--set=train.eval_every_samples=1000")
+    page = show(old.url())
+    wait_until(page, "page.runs[0]?.curves.get('test_accuracy')?.values.some((value) => value > 0.2)")
+    old.stop()
+    first = (old.folder / "runs/latest").resolve()
+    summary = json.loads((first / "summary.json").read_text())
+
+    new = start("train", "--resume", first, f"--set=data.path={data}")
+    page = show(new.url())
+    wait_for_step(page, summary["batches"] + 50)
+    steps = page.evaluate("page.runs[0].curves.get('loss').steps")
+    assert steps[0] < summary["batches"] < steps[-1]
+    new.stop()
+
+    assert start("report", first, "latest").process.wait(DEADLINE) == 0
+    page = show((old.folder / "report.html").as_uri())
+    assert page.inner_text("h1") == "Stopped" and "fastest" not in page.locator(".chip").all_inner_texts()
+    assert page.evaluate("page.runs[0].summary.seconds_to_target") == summary["seconds_to_target"]
+    assert page.evaluate("page.runs[0].trainingSeconds") > summary["seconds"]
+
+
+def test_a_run_waits_for_its_second_site(start, show):
+    run = start("run", "--sync", "bsp", OPEN, "--min-machines", "2", ROOT / "examples/private_data.py", "clothes")
+    page = show(run.url())
+    wait_until(page, "page.runs[0]?.workers.some((worker) => worker.heard_seconds !== null)")
+    assert page.inner_text("h1") == "Waiting for 1 of 2 hosts"
+    assert set(page.locator("#machines td.machine .note").all_inner_texts()) == {"starting"}
