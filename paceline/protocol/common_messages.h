@@ -55,7 +55,6 @@ struct Fact {
 
 // Where a worker runs. That decides whether it uses torch.distributed, and with which backend.
 struct Placement {
-  std::string cluster = {};  // The scheduler's job, if one has started the worker.
   std::string machine = {};  // Equal for workers that share a loopback interface.
   std::string backend = {};  // That of its only device, such as "NCCL", or empty.
   std::string device = {};   // UUID
