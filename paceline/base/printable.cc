@@ -1,20 +1,17 @@
 #include "paceline/base/printable.h"
 
+#include <algorithm>
+
 #include "paceline/base/text.h"
+#include "paceline/base/utf8.h"
 
 namespace paceline {
 
 std::string printable(std::string_view text) {
-  const auto byte = [&](std::size_t at) { return static_cast<unsigned char>(text[at]); };
   std::string out;
-  for (std::size_t i = 0; i < text.size();) {
-    const std::size_t begin = i++;
-    const std::size_t size = byte(begin) < 0xC2   ? 1
-                             : byte(begin) < 0xE0 ? 2
-                             : byte(begin) < 0xF0 ? 3
-                                                  : 4;
-    while (i < text.size() && i < begin + size && (byte(i) & 0xC0U) == 0x80) ++i;
-    const std::string_view letter = text.substr(begin, i - begin);
+  while (!text.empty()) {
+    const std::string_view letter = text.substr(0, std::max<std::size_t>(character_bytes(text), 1));
+    text.remove_prefix(letter.size());
     out += letter < " " || (letter >= "\x7F" && letter < "\xC2\xA0") ? " " : letter;
   }
   return out;

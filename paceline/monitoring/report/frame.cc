@@ -5,25 +5,10 @@
 #include <span>
 
 #include "paceline/base/json.h"
+#include "paceline/base/utf8.h"
 
 namespace paceline::monitoring {
 namespace {
-
-// Returns the length of the UTF-8 character that `text` begins with, or 0 (RFC 3629, section 4).
-std::size_t character_bytes(std::string_view text) {
-  const auto byte = [&](std::size_t i) { return static_cast<unsigned char>(text[i]); };
-  const unsigned first = byte(0);
-  if (first < 0x80) return 1;
-  const std::size_t size = first < 0xE0 ? 2 : first < 0xF0 ? 3 : 4;
-  if (first < 0xC2 || first > 0xF4 || text.size() < size) return 0;
-  const unsigned low = first == 0xE0 ? 0xA0 : first == 0xF0 ? 0x90 : 0x80;
-  const unsigned high = first == 0xED ? 0x9F : first == 0xF4 ? 0x8F : 0xBF;
-  if (byte(1) < low || byte(1) > high) return 0;
-  for (std::size_t i = 2; i < size; ++i) {
-    if ((byte(i) & 0xC0U) != 0x80) return 0;
-  }
-  return size;
-}
 
 Json valid_to_depth(const Json& json, int depth) {
   constexpr std::size_t kTextBytes = 4096;
