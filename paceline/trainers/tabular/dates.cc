@@ -89,10 +89,11 @@ std::optional<double> take_date(std::string_view& text, DateOrder order) {
 
 std::optional<double> parse_time_of_day(std::string_view text) {
   auto hour = parse_uint(take_any(text, kDigits));
-  const auto minute = take_prefix(text, ":") ? parse_uint(take_any(text, kDigits)) : std::nullopt;
+  if (!hour || *hour > 24 || !take_prefix(text, ":")) return std::nullopt;
+  const auto minute = parse_uint(take_any(text, kDigits));
+  if (!minute || *minute > 59) return std::nullopt;
   const auto second = take_prefix(text, ":") ? parse_double(take_any(text, "0123456789.")) : 0.0;
-  if (!hour || !minute || !second || *hour > 24 || *minute > 59 || *second >= 61)
-    return std::nullopt;
+  if (!second || *second >= 61) return std::nullopt;
   take_any(text, " ");
   if (take_prefix(text, "am")) hour = *hour % 12;
   if (take_prefix(text, "pm")) hour = *hour % 12 + 12;
