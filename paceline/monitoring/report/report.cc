@@ -296,15 +296,12 @@ Json history_of_evaluations(const ReportRun& run) {
 // Returns a sentence for each lost process and skipped batch.
 std::vector<std::string> loss_lines(const Json& summary) {
   std::vector<std::string> out;
-  const Json& machines = list(summary, "machines");
   for (const Json& failure : list(summary, "failures")) {
     const std::string role = text(failure, "role");
     const auto rank = whole_number<std::size_t>(failure, "rank");
-    const Json worker = {{"rank", rank},
-                         {"machine", rank < machines.size() ? machines[rank] : Json()}};
     const std::string why = text(failure, "text");
     const auto step = number(failure, "step");
-    out.push_back(cat(role == "worker" ? worker_name(worker) : cat(role, " ", rank), ": ",
+    out.push_back(cat(role == "worker" ? worker_name(failure) : cat(role, " ", rank), ": ",
                       why.empty() ? text(failure, "cause") : why, " at ",
                       shown(number(failure, "at_seconds"), 1, " s"),
                       step ? cat(", step ", whole(step)) : ""));

@@ -44,6 +44,13 @@ Json step_of(const core::Failure& failure, const Json& status) {
   return nullptr;
 }
 
+Json machine_of(const core::Failure& failure, const Json& status) {
+  for (const Json& worker : list(status, "workers")) {
+    if (field(worker, "rank") == failure.node.index) return field(worker, "machine");
+  }
+  return nullptr;
+}
+
 Json failure_json(const core::Failure& failure, const Json& status) {
   const bool is_worker = failure.node.role == Role::Worker;
   return {{"role", to_string(failure.node.role)},
@@ -51,6 +58,7 @@ Json failure_json(const core::Failure& failure, const Json& status) {
           {"cause", to_string(failure.cause)},
           {"signal", failure.signal == 0 ? Json(nullptr) : Json(failure.signal)},
           {"exit_code", failure.exit_code == 0 ? Json(nullptr) : Json(failure.exit_code)},
+          {"machine", is_worker ? machine_of(failure, status) : Json(nullptr)},
           {"at_seconds", to_seconds(failure.at)},
           {"at_step", is_worker ? Json(failure.at_step) : Json(nullptr)},
           {"step", is_worker ? step_of(failure, status) : Json(nullptr)},

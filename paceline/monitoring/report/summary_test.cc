@@ -86,9 +86,9 @@ TEST(SummaryTest, HasTheFieldsOfTheContract) {
   }
   EXPECT_EQ(summary["failures"], Json::parse(R"([
     {"role": "worker", "rank": 1, "cause": "signal", "signal": 9, "exit_code": null,
-     "at_seconds": 4.5, "at_step": 5, "step": null, "text": "killed"},
+     "machine": null, "at_seconds": 4.5, "at_step": 5, "step": null, "text": "killed"},
     {"role": "evaluator", "rank": 0, "cause": "exit", "signal": null, "exit_code": 3,
-     "at_seconds": 5.0, "at_step": null, "step": null, "text": null}])"));
+     "machine": null, "at_seconds": 5.0, "at_step": null, "step": null, "text": null}])"));
   EXPECT_EQ(summary["accuracy"][0], Json::parse(R"(
     {"seconds": 5.0, "samples": 320, "step": 10, "version": 10, "accuracy": 0.885, "loss": 0.4})"));
   EXPECT_EQ(summary["staleness_histogram"], Json::parse("[[0, 8], [1, 2], [2, 9], [7, 1]]"));
