@@ -1,7 +1,6 @@
 #include "paceline/launch/hosting.h"
 
 #include <algorithm>
-#include <cmath>
 #include <cstdio>
 #include <cstdlib>
 #include <filesystem>
@@ -449,27 +448,6 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
   say_trouble(result);
 }
 
-// A C++ model can diverge while all its values stay finite. A smaller rise of the loss only gets a
-// warning, because an outlier in the data can cause it too.
-void check_divergence(HostResult& result) {
-  constexpr double kDivergedFactor = 1000;
-  constexpr double kUnstableFactor = 10;
-  const core::ModelStats& model = result.stats.model;
-  if (!model.first_loss || !result.has_led || result.exit_code != ExitCode::Ok) return;
-  const double last = result.stats.train_loss;
-  const double scale = std::max(std::abs(*model.first_loss), 1.0);
-  const std::string losses =
-      cat("the loss began at ", significant(*model.first_loss, 3), ", peaked at ",
-          significant(model.peak_loss, 3), " and ended at ", significant(last, 3));
-  if (!std::isfinite(last) || last > kDivergedFactor * scale) {
-    result.exit_code = ExitCode::Failed;
-    result.error = Error{Code::Unavailable, cat("training has diverged: ", losses),
-                         "start a new run with a lower optimizer.lr"};
-  } else if (model.peak_loss > kUnstableFactor * scale && last > *model.first_loss / 2) {
-    notify(cat("training may have diverged: ", losses, "; try a lower optimizer.lr"));
-  }
-}
-
 void say_result_of_model(const Hosting& hosting, const HostResult& result,
                          const monitoring::Json& summary, bool has_report) {
   if (result.error) {
@@ -562,8 +540,7 @@ int run_planned(Hosting hosting, const Session& session) {
     return report_error(entered.error(), hosting.json);
   set_environment_of_children(hosting);
   const bool has_joined = hosting.admission.has_value();
-  HostResult result = run_agent(hosting, *folder, session);
-  if (!hosting.config.is_script()) check_divergence(result);
+  const HostResult result = run_agent(hosting, *folder, session);
   if (has_joined) name_saved_folders(result.folder);
   for (const std::string& line : set_aside_copies(result.folder, hosting.config.cluster.main_first))
     notify(line);

@@ -26,6 +26,7 @@
 #include "paceline/parameter_server/worker/worker.h"
 #include "paceline/protocol/codec.h"
 #include "paceline/runtime/checkpoint_transfer.h"
+#include "paceline/runtime/divergence.h"
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
@@ -191,6 +192,15 @@ monitoring::Observer::Options observer_options(const RunProcess& process) {
           .before = parse_frame(process.job().frame).value_or(monitoring::Frame{})};
 }
 
+// The verdict is a part of the coordinator's end, so that all hosts learn it.
+core::Stop judge_training(RunProcess& process, const core::Stop& stop,
+                          const core::RunStats& stats) {
+  if (process.config().is_script() || stop.exit_code != ExitCode::Ok) return stop;
+  if (const auto failure = divergence_failure(stats)) return *failure;
+  if (const auto warning = divergence_warning(stats)) process.send(Notice{*warning});
+  return stop;
+}
+
 // `arguments` are those of the coordinator's constructor.
 template <typename Coordinator, typename... Arguments>
 Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
@@ -249,7 +259,7 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   const net::Counters counters = process.driver().counters();
   process.log(core::Level::Info, cat("connections: ", counters.links, " links, ",
                                      counters.unauthenticated, " unauthenticated peers"));
-  return process.end(stop);
+  return process.end(judge_training(process, stop, coordinator.stats()));
 }
 
 Result<int> coordinate(RunProcess& process) {

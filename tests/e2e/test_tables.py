@@ -79,7 +79,7 @@ def test_a_csv_file_trains_and_predicts_its_labels_as_the_guides_script_does():
 def test_dates_train_and_each_file_is_read_by_its_own_conventions():
     days = pd.date_range("2023-01-01", periods=400)
     table = pd.DataFrame({"day": days, "x": 1000 + np.arange(400) * 7919 % 8000, "city": ["Köln", "Bonn"] * 200})
-    table["y"] = table["x"] + 4000 * (days.weekday > 4) + 10 * np.arange(400) + 3000 * (table["city"] == "Köln")
+    table["y"] = table["x"] + 4000 * (days.day_of_week > 4) + 10 * np.arange(400) + 3000 * (table["city"] == "Köln")
     table.to_csv("t.csv", index=False)
     paceline("train", "--data", "t.csv", "--target", "y", *SMALL)
     predicted = predictions("t.csv")["y"]
@@ -91,6 +91,18 @@ def test_dates_train_and_each_file_is_read_by_its_own_conventions():
         assert f"--set data.{key}=" in paceline("predict", "latest", "new.csv", *options, code=3).stderr
         options.append(f"--set=data.{key}={value}")
     assert predictions("new.csv", *options)["y"][0] == pytest.approx(predicted[2], rel=1e-5)
+
+
+def test_a_model_of_a_spreadsheets_file_reads_a_plain_file_by_that_files_conventions():
+    rows = []
+    for x in np.arange(300) * 7919 % 8000 - 3999.5:
+        amount = f"{abs(x):,}".replace(",", " ").replace(".", ",")
+        rows.append(f"{amount if x > 0 else f'({amount})'};{2 * x:.0f}\r\n")
+    pathlib.Path("t.csv").write_bytes("".join(["sep=;\r\nUmsätze;\r\nHöhe;y\r\n", *rows]).encode("cp1252"))
+    paceline("train", "--data", "t.csv", "--target", "y", "--set=data.encoding=cp1252", *SMALL)
+
+    pathlib.Path("new.csv").write_text("Höhe,note\n2.500,a\n-2500,b\n2500,c\n", encoding="utf-8")
+    assert list(predictions("new.csv")["y"]) == pytest.approx([5, -5000, 5000], abs=1000)
 
 
 def test_a_run_resumes_only_with_the_same_data_and_a_new_run_takes_over_its_model():
@@ -302,3 +314,20 @@ def test_a_diverged_run_says_so(epochs, message):
     done = paceline("train", *words, *(f"--set={setting}" for setting in settings), code=4)
     what = json.loads(done.stdout)["error"]["what"]
     assert "training has diverged" in what and re.search(message, what)
+
+
+def test_a_joined_host_fails_with_a_run_whose_last_loss_shows_a_divergence(tmp_path):
+    np.save("t.npy", np.column_stack([FEATURES, SCORES]))
+    settings = ["model.name=softmax", "optimizer.name=sgd", "optimizer.lr=10", "sync.policy=bsp", "train.patience=0"]
+    words = ["--data", "t.npy", "--target", "-1", "-np", "1", "--epochs", "1", "--min-machines", "2"]
+    words += [f"--set={setting}" for setting in settings]
+    log = tmp_path / "first.log"
+    with log.open("w") as file:
+        first = subprocess.Popen([PACELINE, "train", *words, "--open=127.0.0.1:0"], stdout=file, stderr=file)
+    try:
+        key = wait_for("the invitation", lambda: re.search(r"paceline join (\S+)", log.read_text()))[1]
+        joined = paceline("join", key, "-np", "1", "--data", "t.npy", "--set=run.dir=joined", code=4)
+        assert "the run has failed: training has diverged: the loss began at" in joined.stderr
+        assert first.wait(DEADLINE) == 4
+    finally:
+        first.kill()
