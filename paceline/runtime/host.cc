@@ -584,12 +584,15 @@ void Host::carry_out(const cluster::FetchCheckpoint& fetch) {
 // A coordinator's last frame does not say whether the run has succeeded. A host that leaves a run
 // which goes on knows no exit.
 void Host::show_exit() {
-  const std::optional<cluster::RunEnd>& end = agent_.latest_map().ended;
+  const cluster::ClusterMap& map = agent_.latest_map();
+  const std::optional<cluster::RunEnd>& end = map.ended;
   if (!exit_->has_led && !end) return;
   // The main script may fail after the training, which only its own host sees.
   const bool knows_more =
       exit_->has_led || (end->exit_code == ExitCode::Ok && is_failure(exit_->exit_code));
   view_.exit = knows_more ? exit_->exit_code : end->exit_code;
+  view_.misses_script_end = options_.config.is_script() && view_.exit == ExitCode::Ok &&
+                            map.host_of(worker_node({map.main_worker})) != view_.self;
   handler_.see(view_);
   if (!progress_.frame.status.is_null()) show(progress_.frame);
 }

@@ -96,6 +96,7 @@ Json View::with_hosts(Json status) const {
   if (!status.is_object()) return status;
   status["hosts"] = hosts_json(*map, leader);
   status["exit"] = exit ? Json(to_string(*exit)) : Json();
+  status["script_end_unknown"] = misses_script_end;
   return status;
 }
 

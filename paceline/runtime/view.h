@@ -23,6 +23,7 @@ struct View {
   std::optional<monitoring::Outdated> outdated =
       {};                             // Set while the last frame is not the present.
   std::optional<ExitCode> exit = {};  // How the run has ended.
+  bool misses_script_end = false;     // The main script may yet fail on another host.
 
   bool leads() const { return leader == self; }
   // Returns the address at which to dial `host`. It is empty if `host` only dials out.

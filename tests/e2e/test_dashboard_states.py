@@ -169,6 +169,34 @@ def test_all_hosts_and_watchers_show_how_the_run_has_ended(tmp_path, start, show
     assert [last_state(page) for page in pages] == 3 * [state]
 
 
+@pytest.mark.cold  # The script registers its handler before any import, so the handler runs after the run's end.
+def test_no_host_shows_finished_before_the_main_script_has_ended(tmp_path, start, show):
+    os.mkfifo(tmp_path / "upload")
+    handler = """
+import atexit, pathlib
+
+uploads = []
+atexit.register(lambda: [pathlib.Path(file).read_text() for file in uploads])
+"""
+    ending = f"""\
+        if paceline.is_main() and os.path.exists({str(tmp_path / "end")!r}):
+            uploads.append({str(tmp_path / "upload")!r})
+            raise SystemExit(3)
+"""
+    script = tmp_path / "train.py"
+    script.write_text(handler + endless_script() + ending)
+    slowly = ["-n", "1", "--step-floor-ms", "100"]
+    run = start("run", OPEN, "--min-machines", "2", *slowly, script)
+    other = start("join", run.said(r"paceline join (\S+)"), *slowly, script, host="second")
+    first_page, other_page = show(run.url()), show(other.url())
+    for page in (first_page, other_page):
+        wait_for_step(page, 5)
+    (tmp_path / "end").touch()
+    assert last_state(other_page) == "Trained; the script ends on another host"
+    (tmp_path / "upload").write_text("")
+    assert last_state(first_page) == "Failed"
+
+
 def test_a_hidden_tab_gets_the_end_with_the_runs_step_of_a_failure(demo, show):
     run = demo(*ENDLESS)
     page = show(run.url())

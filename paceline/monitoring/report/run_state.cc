@@ -14,7 +14,9 @@ namespace {
 
 constexpr double kOverdueSeconds = 5;
 
-RunState state_after(std::string_view exit) {
+RunState state_after(std::string_view exit, const Json& status) {
+  if (exit == to_string(ExitCode::Ok) && field(status, "script_end_unknown") == true)
+    return {"trained", "trained; the script ends on another host", "quiet", true};
   if (exit == to_string(ExitCode::Ok)) return {"finished", "finished", "good", true};
   if (exit == to_string(ExitCode::Interrupted) || exit == to_string(ExitCode::Terminated))
     return {"stopped", "stopped", "quiet", true};
@@ -57,8 +59,9 @@ Json worker_state_json(const Json& worker, const RunState& run, bool has_alert) 
 RunState run_state(const Json& status, const Json& summary, std::optional<double> stale_seconds) {
   // The summary of a simulation has no exit.
   if (summary.is_object())
-    return state_after(summary.contains("exit") ? text(summary, "exit") : "ok");
-  if (const std::string exit = text(status, "exit"); !exit.empty()) return state_after(exit);
+    return state_after(summary.contains("exit") ? text(summary, "exit") : "ok", status);
+  if (const std::string exit = text(status, "exit"); !exit.empty())
+    return state_after(exit, status);
   if (!stale_seconds) return {"unknown", "outcome unknown", "quiet", true};
 
   const std::string phase = status.contains("phase") ? text(status, "phase") : "starting";

@@ -18,6 +18,13 @@ TEST(RunStateTest, OnlyAnExitOfZeroIsFinished) {
   EXPECT_EQ(run_state({{"exit", "ok"}}, {{"exit", "process"}}, {}).text, "failed");
 }
 
+TEST(RunStateTest, OnlyTheHostOfTheMainScriptKnowsThatItHasFinished) {
+  const Json status = {{"exit", "ok"}, {"script_end_unknown", true}};
+  EXPECT_EQ(run_state(status, {}, {}).name, "trained");
+  EXPECT_EQ(run_state(status, {{"exit", "ok"}}, {}).name, "trained");
+  EXPECT_EQ(run_state(status, {{"exit", "process"}}, {}).name, "failed");
+}
+
 TEST(RunStateTest, AHealthyWorkerHasNotLeftARunThatWaitsForHosts) {
   const Json status = Json::parse(R"({"phase": "starting", "seconds": 0, "min_hosts": 2,
     "hosts": [{"presence": "active"}],
