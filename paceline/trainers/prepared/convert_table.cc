@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/trainers/prepared/chained_rows.h"
 #include "paceline/trainers/prepared/conversion.h"
+#include "paceline/trainers/prepared/totals_row.h"
 
 namespace paceline::trainers {
 namespace {
@@ -160,12 +161,18 @@ class TableProfile {
   // Has no features and no labels yet, but suffices to open further files.
   const Schema& schema() const { return schema_; }
 
-  void add(const LabeledRows& table, Split split) {
+  void add(const LabeledRows& table, const Input& input, Split split) {
     const Cell target = cells_.read(table.target_rows(), table.target);
+    if (target.kind == Cell::Kind::Number)
+      (input.is_validation ? validation_totals_ : totals_).add(*table.rows, target.number);
     target_.add(table.target_rows(), table.target, target, split == Split::Train);
     const bool is_used = split == Split::Train && target.kind != Cell::Kind::Missing;
     for (FeatureProfile& feature : features_)
       is_used ? feature.add(*table.rows, cells_) : feature.add_unused(*table.rows);
+  }
+
+  Status check_totals() const {
+    return totals_.result().and_then([&] { return validation_totals_.result(); });
   }
 
   Result<Manifest> decide() const {
@@ -209,6 +216,8 @@ class TableProfile {
   Schema schema_;
   CellReader cells_;
   TargetProfile target_;
+  TotalsRowCheck totals_;
+  TotalsRowCheck validation_totals_;
   std::vector<FeatureProfile> features_;
   std::vector<ColumnNote> unused_;
 };
@@ -228,7 +237,7 @@ Result<FirstPass> profile_table(const Conversion& conversion, std::span<const In
     if (input.is_validation) table = open_with_schema(input, profile.schema(), format);
     if (!table) return fail(table.error());
     const Status read = for_each_row(conversion, input, *table, "scanning", [&](Split split) {
-      profile.add(*table, split);
+      profile.add(*table, input, split);
       if (split == Split::Test) ++held_out;
       return Status{};
     });
@@ -236,6 +245,8 @@ Result<FirstPass> profile_table(const Conversion& conversion, std::span<const In
   }
   const auto manifest = profile.decide();
   if (!manifest) return fail_at(manifest.error(), inputs.front().path());
+  if (auto ok = manifest->schema.is_regression() ? profile.check_totals() : Status{}; !ok)
+    return fail(ok.error());
   return FirstPass{*manifest, held_out};
 }
 

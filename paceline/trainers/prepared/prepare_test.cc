@@ -163,6 +163,23 @@ TEST_F(Prepare, ADateGivesItsTimeItsSeasonAndItsWeekday) {
   EXPECT_THAT(std::vector(row.begin() + 3, row.end() - 1), ElementsAre(0, 1, 0, 0, 0, 0, 0));
 }
 
+TEST_F(Prepare, AColumnOfDatesMayHaveASpreadsheetsDayNumbers) {
+  spec_.data.validation_path = write("v.csv", "x,y\n2024-01-29,0\n45320,0\n");
+  const PreparedData data =
+      load(table("x,y", 28, [](int i) { return cat("2024-01-", i + 1, ",", i % 2); }));
+  const auto rows = samples(data, data.manifest.validation);
+  EXPECT_EQ(rows.at(0), rows.at(1));
+}
+
+TEST_F(Prepare, RefusesARowOfTotalsButKeepsALargeTarget) {
+  const auto ending_with = [](const std::string& target) {
+    return table("x,y", 101,
+                 [&](int i) { return cat(i % 7, ",", i < 100 ? cat(i + 0.5) : target); });
+  };
+  EXPECT_THAT(error(ending_with("5000")), HasSubstr("t.csv:102: this row's target is the sum"));
+  EXPECT_EQ(error(ending_with("5100")), "");
+}
+
 TEST_F(Prepare, OnlyAColumnInUseMustBeUnambiguous) {
   const std::string text = table("d;n;x;y", 30, [](int i) {
     return cat("1/", 2 + i % 3, "/2024;", 1 + i % 2, ".200;", i % 7, ";", i % 2);

@@ -192,8 +192,8 @@ std::optional<double> parse_typeset_number(std::string_view cell, char decimal) 
   std::string_view rest = without_unit(trim(text));
   const bool has_brackets = rest.starts_with('(') && rest.ends_with(')');
   if (has_brackets) rest = trim(rest.substr(1, rest.size() - 2));
-  const bool has_minus = !has_brackets && rest.starts_with('-');
-  if (has_minus) rest.remove_prefix(1);
+  const bool has_minus = !has_brackets && (rest.starts_with('-') || rest.ends_with('-'));
+  if (has_minus) rest = rest.substr(rest.starts_with('-') ? 1 : 0, rest.size() - 1);
   std::string number = cat(has_brackets || has_minus ? "-" : "", without_unit(rest));
   return remove_thousands(number, ' ') ? parse_csv_number(number, decimal) : std::nullopt;
 }

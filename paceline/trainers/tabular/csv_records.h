@@ -54,7 +54,7 @@ class CsvRecords {
 
 // Accepts the other mark between thousands, a currency sign and a percent sign, as in "$1,234.5".
 std::optional<double> parse_csv_number(std::string_view cell, char decimal);
-// Also accepts spaces or apostrophes between thousands, a Unicode minus, and "(5)" for -5.
+// Also accepts spaces or apostrophes between thousands, a Unicode minus, and "(5)" or "5-" for -5.
 std::optional<double> parse_typeset_number(std::string_view cell, char decimal);
 
 }  // namespace paceline::trainers

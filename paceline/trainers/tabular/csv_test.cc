@@ -88,6 +88,7 @@ TEST(Csv, ReadsTypesetNumbers) {
   EXPECT_EQ(read("x;y\n23 626,7;\u22121\n1\u00A0234\u00A0\u20AC;(8,5)\n12 34;(a)\n"),
             "x~y: #23626.7~#-1 / #1234~#-8.5 / 12 34~(a)");
   EXPECT_EQ(read("x,y\n\"($1,234.5)\",1'234.5\n"), "x~y: #-1234.5~#1234.5");
+  EXPECT_EQ(read("x,y,z\n13.5-,-1-,(1)-\n"), "x~y~z: #-13.5~-1-~(1)-");
   EXPECT_EQ(read("x,y\n(5),1\n", {}, {.names = {"x"}, .is_version_1 = true}), "x~y: (5)~#1");
 }
 

@@ -128,6 +128,14 @@ std::optional<double> parse_date(std::string_view text, DateOrder order) {
   return time ? std::optional(*day + *time) : std::nullopt;
 }
 
+std::optional<double> date_of_day_number(double number) {
+  constexpr double kFirst = 10'000;
+  constexpr double kLast = 80'000;
+  constexpr double kDayOf1970 = 25'569;
+  if (number < kFirst || number > kLast) return std::nullopt;
+  return std::round((number - kDayOf1970) * kDaySeconds);
+}
+
 double part_of_date(double date, DatePart part) {
   constexpr double kFirstMonday = 4;  // Days after January 1, 1970.
   const auto distance = [&](double start, double period) {

@@ -20,6 +20,10 @@ std::optional<DateOrder> date_order_named(std::string_view name);
 // month are numbers before the year.
 std::optional<double> parse_date(std::string_view text, DateOrder order);
 
+// Reads the number that a spreadsheet saves for a date without a format, such as 45320. Numbers
+// outside the years 1927 to 2119 are more likely markers.
+std::optional<double> date_of_day_number(double number);
+
 // A number that a model gets from a date. Two distances give the position in a cycle, as a sine
 // and a cosine would. They need only exact arithmetic, so all machines compute the same bits.
 enum class DatePart : std::uint8_t { Time, FromJanuary, FromApril, Weekday, FromMidnight, FromSix };

@@ -106,7 +106,9 @@ Cell RowEncoder::read_cell(const RowReader& rows, const Feature& feature) const 
   const Cell cell = cells_.read(rows, feature.position);
   const std::optional<DatePart> part = feature.column->date_part;
   if (!part || cell.kind == Cell::Kind::Missing) return cell;
-  const std::optional<double> date = rows.date(feature.position);
+  const std::optional<double> date = cell.kind == Cell::Kind::Number
+                                         ? date_of_day_number(cell.number)
+                                         : rows.date(feature.position);
   return date ? Cell{Cell::Kind::Number, part_of_date(*date, *part)} : Cell{Cell::Kind::Text};
 }
 
