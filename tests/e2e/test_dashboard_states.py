@@ -47,7 +47,7 @@ class Command:
 
     def worker_pid(self, rank):
         processes = json.loads((self.folder / "runs/latest/processes.json").read_text())["processes"]
-        return next(each["pid"] for each in processes if (each["role"], each["rank"]) == ("worker", rank))
+        return next(child["pid"] for child in processes if (child["role"], child["rank"]) == ("worker", rank))
 
     def stop(self):
         self.process.send_signal(signal.SIGINT)

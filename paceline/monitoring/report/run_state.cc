@@ -91,7 +91,7 @@ std::string_view to_string(WorkerCondition condition) {
 }
 
 std::string worker_name(const Json& worker) {
-  const std::string name = cat("worker ", fixed(number(worker, "rank").value_or(0), 0));
+  std::string name = cat("worker ", fixed(number(worker, "rank").value_or(0), 0));
   const std::string machine = text(worker, "machine");
   if (machine.empty() || machine == name) return name;
   return cat(name, " on ", machine.substr(0, machine.find(" #")));  // It may end with the rank.
