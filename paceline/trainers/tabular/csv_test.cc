@@ -110,6 +110,7 @@ TEST(Csv, TellsTheDayFromTheMonth) {
   EXPECT_EQ(read("x\n01/02/1970\n13/01/1970\n"), "x: @31 / @12");
   EXPECT_EQ(read("x\n01/02/1970\n01/13/1970\n"), "x: @1 / @12");
   EXPECT_EQ(read("x\n01/02/1970\n", {.date_order = DateOrder::MonthFirst}), "x: @1");
+  EXPECT_THAT(read("x\n24-03-15\n24-03-16\n"), HasSubstr("may begin with its year"));
   EXPECT_THAT(read("x\n01/01/1970\n01/02/1970\n"),
               AllOf(HasSubstr("t.csv:3: the date '01/02/1970'"), HasSubstr("data.date_order")));
 }

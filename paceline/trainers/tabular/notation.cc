@@ -9,12 +9,19 @@
 namespace paceline::trainers {
 namespace {
 
+// "24-03-15" may be in 2024 or in 2015.
+bool may_begin_with_year(std::string_view cell) {
+  const bool has_short_fields = cell.find('-') == 2 && cell.find('-', 3) == 5;
+  return has_short_fields && parse_date(cat("20", cell), DateOrder::DayFirst);
+}
+
 // Returns the order that some dates need, unless others need the opposite.
 std::optional<DateOrder> find_date_order(std::span<const std::vector<std::string>> rows) {
   bool needs_day_first = false;
   bool needs_month_first = false;
   for (const auto& row : rows) {
     for (const std::string& cell : row) {
+      if (may_begin_with_year(cell)) continue;
       const bool fits_day_first = parse_date(cell, DateOrder::DayFirst).has_value();
       const bool fits_month_first = parse_date(cell, DateOrder::MonthFirst).has_value();
       needs_day_first = needs_day_first || (fits_day_first && !fits_month_first);
@@ -83,6 +90,11 @@ Status Notation::check_number(std::string_view cell) const {
 }
 
 Status Notation::check_date(std::string_view cell) const {
+  if (!date_order_ && may_begin_with_year(cell)) {
+    return fail(
+        Code::Corruption, cat("the date ", quoted_cell(cell), " may begin with its year"),
+        "write years with four digits, or name the order with --set data.date_order=dmy or mdy");
+  }
   if (date_order_ || !readings_differ(parse_date(cell, DateOrder::DayFirst),
                                       parse_date(cell, DateOrder::MonthFirst)))
     return {};
