@@ -102,7 +102,7 @@ class WeightGuard:
 
     def _checksums(self) -> torch.Tensor:
         chunks = chunks_of(self._dense, self._model.offsets[self._model.buffer_count :])
-        sums = [_compat.flatten(chunk.pieces).view(_INTEGERS[chunk.dtype.itemsize]).sum() for chunk in chunks]
+        sums = [_sum_of_bits(_compat.flatten(chunk.pieces)) for chunk in chunks]
         return torch.stack([one.to(sums[-1].device) for one in sums]) if sums else torch.zeros(0)
 
     def _find_changed(self) -> str | None:
@@ -147,6 +147,13 @@ class WeightGuard:
             f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer",
         )
         return False
+
+
+def _sum_of_bits(values: torch.Tensor) -> torch.Tensor:
+    """PyTorch converts narrower integers before it sums them, which is a further pass."""
+    size = values.element_size()
+    is_aligned = (len(values) * size) % 8 == 0 and (values.storage_offset() * size) % 8 == 0
+    return values.view(torch.int64 if is_aligned else _INTEGERS[size]).sum()
 
 
 def _refusal(name: str) -> InvalidArgument:

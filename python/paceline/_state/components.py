@@ -85,10 +85,10 @@ class Components:
 
         A joiner needs their state too.
         """
-        if self._find():
+        if not instances.are_in_variables(self._find()):
             gc.collect()  # An object that the script has replaced must not count.
-            for component in self._find():
-                self.add(component)
+        for component in self._find():
+            self.add(component)
 
     def add_newer(self) -> None:
         """Adds the optimizers that the script has made since, with their schedulers.

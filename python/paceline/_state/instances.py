@@ -11,6 +11,9 @@ import contextlib
 import dataclasses
 import functools
 import inspect
+import sys
+import traceback
+import types
 import weakref
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
@@ -21,6 +24,8 @@ from torch.optim import Optimizer, lr_scheduler, swa_utils
 from paceline import _patches
 
 T = TypeVar("T")
+
+_OWN_REFERENCES = 3  # Those of a frame, of a variable, and of the argument of `sys.getrefcount`.
 
 _alive: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
 _optimizers: weakref.WeakValueDictionary[int, Optimizer] = weakref.WeakValueDictionary()  # It also has the wrappers.
@@ -111,6 +116,29 @@ def wrappers_of(optimizer: Optimizer) -> list[Optimizer]:
         for outer in list(_optimizers.values())
         if any(value is optimizer for value in list(vars(outer).values()))
     ]
+
+
+def are_in_variables(objects: list[object]) -> bool:
+    """Says whether a variable of a running function or of its module holds each object.
+
+    That proves them alive. A garbage collection would too, but takes up to a second.
+    """
+    unseen = set(map(id, objects))
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        if unseen:
+            unseen -= _ids_of_variables(frame)
+    return not unseen
+
+
+def _ids_of_variables(frame: types.FrameType) -> set[int]:
+    variables = frame.f_locals
+    ids = set(map(id, [*variables.values(), *frame.f_globals.values()]))
+    # Before Python 3.13, a function's frame keeps this copy of its variables, and `del` would then free nothing.
+    # The script has the same copy if it has called `locals()`.
+    is_copy = isinstance(variables, dict) and frame.f_code.co_flags & inspect.CO_OPTIMIZED
+    if is_copy and sys.getrefcount(variables) <= _OWN_REFERENCES:
+        variables.clear()
+    return ids
 
 
 def of(kind: type[T]) -> list[T]:
