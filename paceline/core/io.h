@@ -95,6 +95,11 @@ struct GradientComputed {
   std::vector<protocol::Finding> findings = {};  // All of the trainer's, oldest first.
   float failed_loss = 0;                         // See BatchRequest::failed_loss.
 };
+// A worker gets this answer to Encode.
+struct Encoded {
+  PushId push;
+  GradientComputed computed;
+};
 // A worker gets this answer to ComputeMore.
 struct MoreComputed {
   std::uint32_t server = 0;
@@ -164,7 +169,7 @@ struct StopRequested {
 
 using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
                            Measured, ProcessDied, StopRequested, MoreComputed, FromScript, Saved,
-                           SaveNow, MachinesChanged, LeaseRenewed, MainChanged, Resumed>;
+                           SaveNow, MachinesChanged, LeaseRenewed, MainChanged, Resumed, Encoded>;
 
 // ---- outputs ----
 
@@ -217,6 +222,11 @@ struct ComputeMore {
   std::uint32_t server = 0;
   protocol::Extend question;
   std::shared_ptr<parameter_server::GradientEncoder> encoder;
+};
+// A worker that computes ahead asks for this call, on another thread than that of its next pass.
+// The result is the answer.
+struct Encode {
+  std::function<Encoded()> run;
 };
 // A server asks its compute thread to call this. TimerId::Wake fires afterwards.
 struct Decode {
@@ -297,7 +307,7 @@ inline Stop failed_stop(std::string why, StopCause cause = StopCause::Other) {
 }
 
 using Output = std::variant<Send, Connect, Disconnect, SetTimer, Compute, ComputeMore, Cancel,
-                            Measure, MakeInitial, Log, Record, Save, Stop, Decode>;
+                            Measure, MakeInitial, Log, Record, Save, Stop, Decode, Encode>;
 using Outputs = std::vector<Output>;
 
 }  // namespace paceline::core

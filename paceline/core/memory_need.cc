@@ -59,6 +59,14 @@ double quantization_copies(const HostLoad& load) {
                               : 4.0 * load.workers + 8 * load.server_share;
 }
 
+// A worker that computes ahead has predicted weights, their start, an earlier pull and two means.
+// Under Adam it has both moments too. Workers on the host of the only server wait instead.
+double lookahead_copies(const HostLoad& load) {
+  const bool may_compute_ahead =
+      !load.is_lockstep && load.is_asynchronous && load.server_share < 1 && load.table_floats == 0;
+  return may_compute_ahead ? load.workers * (load.server_vectors < 2 ? 20.0 : 28.0) : 0;
+}
+
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
   if (!load.is_lockstep && load.server_share > 0)
@@ -72,7 +80,7 @@ std::string way_out(const HostLoad& load) {
 
 MemoryNeed memory_need(const HostLoad& load) {
   Copies copies = load.is_lockstep ? lockstep_copies(load) : policy_copies(load);
-  copies.peak += quantization_copies(load);
+  copies.peak += quantization_copies(load) + lookahead_copies(load);
   const auto bytes = [&](double Copies::*each) {
     const auto dense_floats = static_cast<double>(load.parameters - load.table_floats);
     const auto table_floats = static_cast<double>(load.table_floats);

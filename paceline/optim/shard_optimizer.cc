@@ -11,6 +11,12 @@
 
 namespace paceline::optim {
 
+Clipping Clipping::of(double norm, float max_norm, float max_value) {
+  constexpr double kEpsilon = 1e-6;  // As in torch.nn.utils.clip_grad_norm_.
+  const double scale = max_norm > 0 ? static_cast<double>(max_norm) / (norm + kEpsilon) : 1;
+  return {static_cast<float>(std::min(scale, 1.0)), max_value};
+}
+
 Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> configs,
                                             std::size_t size, std::span<const ShardPart> parts) {
   ShardOptimizer shard;

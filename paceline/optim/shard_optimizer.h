@@ -14,6 +14,9 @@ namespace paceline::optim {
 struct Clipping {
   float gradient_scale = 1;
   float max_value = 0;  // Limit for the magnitude of each number of the gradient, unless it is 0.
+
+  // Scales a gradient of that norm down to `max_norm`, unless that is 0.
+  static Clipping of(double norm, float max_norm, float max_value);
 };
 
 // What a script has set for one parameter group in one step.

@@ -95,7 +95,9 @@ std::string to_json(const sync::Event& event, const sync::Decision& decision, Ve
     add_text(out, ",\"event\":\"resumed\",\"superstep\":", resumed->superstep);
   } else {
     out += ",\"event\":\"pushed\",\"push\":";
-    write(out, std::get<sync::Pushed>(event.what).push);
+    const auto& [push, begins_next] = std::get<sync::Pushed>(event.what);
+    write(out, push);
+    if (begins_next) out += ",\"begins_next\":true";
   }
   add_text(out, ",\"version\":", version, ",\"apply\":");
   write(out, decision.apply, &sync::Apply::pushes);
@@ -122,7 +124,7 @@ Result<DecisionLine> parse_decision(std::string_view text) {
     line.event.now = Time{whole<std::int64_t>(json.at("now"))};
     const auto event = json.at("event").get<std::string>();
     if (event == "pushed") {
-      line.event.what = sync::Pushed{push_of(json.at("push"))};
+      line.event.what = sync::Pushed{push_of(json.at("push")), json.value("begins_next", false)};
     } else if (event == "joined") {
       line.event.what = sync::Joined{WorkerId{whole<std::uint32_t>(json.at("worker"))}};
     } else if (event == "left") {

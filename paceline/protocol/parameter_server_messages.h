@@ -35,6 +35,32 @@ struct SampleStream {
   bool operator==(const SampleStream&) const = default;
 };
 
+// The fields of optim::OptimizerConfig.
+struct OptimizerConfig {
+  std::string name;
+  double momentum = 0;
+  bool nesterov = false;
+  double weight_decay = 0;
+  double beta1 = 0;
+  double beta2 = 0;
+  double eps = 0;
+  double lr_decay = 0;
+  double initial_accumulator_value = 0;
+  bool operator==(const OptimizerConfig&) const = default;
+};
+
+// Lets a worker begin its next step on the weights of this one, while this step's push is in flight
+// (ADR 38). The other fields tell it how the servers will apply its gradients.
+struct Lookahead {
+  std::uint64_t max_missing = 0;  // No pass begins while its weights lack more of its own samples.
+  double step_size = 1;           // Samples that count as one optimizer step.
+  double lr = 0;                  // The learning rate of such a step.
+  double behind = 0;              // See PolicyState.
+  double speed_share = 1;         // The worker's speed over the sum of all speeds.
+  std::vector<OptimizerConfig> optimizers = {};  // [groups]
+  bool operator==(const Lookahead&) const = default;
+};
+
 // The coordinator gives a worker its next step, and names all samples that the worker has and has
 // not pushed. It may send the same step again, with more samples to read ahead.
 struct Lease {
@@ -46,6 +72,7 @@ struct Lease {
   bool more = false;  // Other samples are free, so a worker that reads ahead may wait for them.
   std::optional<Coding> coding =
       {};  // The code from this step on, if it may differ from Welcome's.
+  std::optional<Lookahead> lookahead = {};
   bool operator==(const Lease&) const = default;
 };
 
@@ -65,6 +92,7 @@ struct Recipient {
   Incarnation incarnation = 0;
   Step step = 0;
   Quantization quantization = {};
+  std::string fingerprint = {};  // See Join. Empty after the first update.
   bool operator==(const Recipient&) const = default;
 };
 
@@ -147,20 +175,6 @@ struct Lead {
   std::uint64_t generation = 0;
   std::uint64_t term = 0;
   bool operator==(const Lead&) const = default;
-};
-
-// The fields of optim::OptimizerConfig.
-struct OptimizerConfig {
-  std::string name;
-  double momentum = 0;
-  bool nesterov = false;
-  double weight_decay = 0;
-  double beta1 = 0;
-  double beta2 = 0;
-  double eps = 0;
-  double lr_decay = 0;
-  double initial_accumulator_value = 0;
-  bool operator==(const OptimizerConfig&) const = default;
 };
 
 // A script's hyperparameters for one parameter group in one step. A scheduler may change them all.
@@ -249,6 +263,8 @@ struct Join {
   bool has_script_state = false;            // It answers FetchScriptState.
   DataPartitions partitions = {};
   std::uint64_t reached = 0;  // End of the last samples that this process has begun to compute.
+  // A hash of its own initial parameters, or empty. If the run begins with those, it pulls none.
+  std::string fingerprint = {};
   bool operator==(const Join&) const = default;
 };
 
@@ -295,8 +311,9 @@ struct Configure {
 // the parameters.
 struct Initialise {
   Version version = 0;
-  std::vector<float> scalars;  // The optimizer's scalars.
-  RunProgress progress = {};   // From the checkpoint.
+  std::vector<float> scalars;    // The optimizer's scalars.
+  RunProgress progress = {};     // From the checkpoint.
+  std::string fingerprint = {};  // A worker's Join::fingerprint.
   bool operator==(const Initialise&) const = default;
 };
 // A server tells the sender of Initialise and the coordinator that its shard has parameters.
@@ -315,6 +332,8 @@ struct PullFormat {
   std::uint64_t server_process = 0;  // Each process numbers its views in rising order, from 1.
   std::uint64_t view = 0;            // 0 if the payload has no view.
   std::uint64_t base = 0;            // 0 if the view is whole.
+  bool is_own =
+      false;  // The payload is left out, because it equals the worker's initial parameters.
   bool operator==(const PullFormat&) const = default;
 };
 
@@ -399,6 +418,9 @@ struct Push {
   Reduction reduction = {};
   CompressionSpec compression = {};  // Encoding of the dense values.
   std::uint64_t row_bytes = 0;       // Size of the section of rows in front of them.
+  // Set if the gradient is from the weights of the step before, which had this version.
+  std::optional<Version> earlier_weights = {};
+  bool begins_next = false;  // The worker has begun its next step, on the weights of this one.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -458,6 +480,7 @@ struct Held {
   double norm = 0;
   Reduction reduction = {};
   Arrival arrival = {};
+  bool begins_next = false;
   bool operator==(const Held&) const = default;
 };
 
@@ -536,8 +559,11 @@ struct Progress {
   std::string problem;                    // Why the batch gave no result, or empty.
   std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
   std::uint64_t plain_bytes = 0;          // Size of the push and the pulls in plain float32.
-  std::uint32_t gradients = 1;  // Batches that the step has computed. Only a code has several.
-  Arrival pull = {};            // All shards of the step's parameters together.
+  std::uint32_t gradients =
+      1;              // Passes of the step. It has several under a code, or if computed ahead.
+  Arrival pull = {};  // All shards of the step's parameters together.
+  // Set if the step began before its release. It is the time from its parameters to its push.
+  std::optional<std::uint64_t> released_nanoseconds = {};
   bool operator==(const Progress&) const = default;
 };
 

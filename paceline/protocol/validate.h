@@ -85,6 +85,10 @@ inline std::string_view validate(const Lease& lease) {
   if (lease.batch == 0 || lease.partitions == 0) return "a batch size of 0";
   return require(lease.batch <= kMaxSamples / lease.partitions, "a step that is too large");
 }
+inline std::string_view validate(const Lookahead& terms) {
+  return require(terms.step_size >= 1 && terms.speed_share > 0 && terms.behind >= 0,
+                 "terms for computing ahead that are out of range");
+}
 inline std::string_view validate(const SampleStream& stream) {
   std::uint64_t end = stream.first;
   for (const Range& range : stream.ranges) {

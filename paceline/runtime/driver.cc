@@ -185,6 +185,11 @@ void Driver::carry_out(core::ComputeMore&& more) {
   compute_->submit([this, job = std::move(more)] { post(parameter_server::carry_out(job)); });
 }
 
+void Driver::carry_out(core::Encode&& encode) {
+  if (!encoder_) encoder_.emplace();
+  encoder_->submit([this, job = std::move(encode)] { post(job.run()); });
+}
+
 void Driver::carry_out(core::Decode&& decode) {
   if (!compute_) compute_.emplace();
   compute_->submit([this, job = std::move(decode)] {

@@ -70,6 +70,7 @@ class Driver {
   void post(core::Input input);
   // Any thread may call this.
   bool computing() const { return compute_ && !compute_->idle(); }
+  const Payload& initial_parameters() const { return initial_; }  // Those of the trainer.
   net::Counters counters() const { return transport_.counters(); }
 
  private:
@@ -84,6 +85,7 @@ class Driver {
   void carry_out(core::SetTimer&& timer);
   void carry_out(core::Compute&& compute);
   void carry_out(core::ComputeMore&& more);
+  void carry_out(core::Encode&& encode);
   void carry_out(core::Decode&& decode);
   void carry_out(core::Cancel&& cancel);
   void carry_out(core::Measure&& measure);
@@ -121,6 +123,7 @@ class Driver {
   std::shared_ptr<std::atomic<bool>> cancelled_;  // Cancels that step.
   // These threads are destroyed first, because their jobs post to the loop.
   std::optional<ComputeThread> compute_;
+  std::optional<ComputeThread> encoder_;
   std::optional<ComputeThread> files_;
 };
 

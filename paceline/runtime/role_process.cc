@@ -7,6 +7,7 @@
 #include <tuple>
 #include <utility>
 
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cluster/coordinator_keeper.h"
 #include "paceline/core/leased.h"
@@ -344,6 +345,16 @@ Result<int> serve(RunProcess& process) {
   return process.end(process.run_on_clock(server));
 }
 
+// Only a pull from another host is worth the hash.
+parameter_server::OwnWeights own_weights_of(RunProcess& process,
+                                            const parameter_server::TrainerInfo& info) {
+  if (!process.job().is_open || has_tables(info.tensors)) return {};
+  const Payload& values = process.driver().initial_parameters();
+  Sha256 hash;
+  read_in_slices(values, [&](std::span<const std::byte> bytes) { hash.update(bytes); });
+  return {values, hash.hex()};
+}
+
 Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
                  const EmbeddedWorker* embedded = nullptr) {
   const parameter_server::TrainerInfo& info = trainer.info();
@@ -369,6 +380,8 @@ Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
        .trainer = info,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
+       .own_weights = own_weights_of(process, info),
+       .early_servers = process.job().has_servers ? 0 : process.config().cluster.servers,
        .caches_model = !repeats_exactly,
        .codes = &parameter_server::coded::library(),
        .step_floor = store::step_floor(process.config(), {process.job().local})},

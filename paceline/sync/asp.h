@@ -15,6 +15,7 @@ namespace paceline::sync {
 class ASP final : public PolicyBase {
  public:
   std::string spec() const override { return "asp"; }
+  bool allows_lookahead(WorkerId /*worker*/) const override { return true; }
 
  private:
   Decision joined(WorkerId worker, Time now) override;

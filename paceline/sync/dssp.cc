@@ -1,6 +1,7 @@
 #include "paceline/sync/dssp.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "paceline/base/text.h"
 #include "paceline/sync/limits.h"
@@ -23,7 +24,8 @@ Decision DSSP::pushed(const PushId& push, Time now) {
   worker.interval = std::min(now - worker.released, kMaxInterval);
   ++worker.lead;
   counted_.push_back({id, releases_});
-  end_step(worker);
+  worker.released = now;  // A step that has begun ahead needs its release to end.
+  end_step(id, find(id)->begins_next);
   waiting_.insert(id);
   Decision decision{.apply = {{{push}}}, .reason = cat("worker ", id, " ", explain(id, now))};
   release_waiting(decision, now);
@@ -31,15 +33,17 @@ Decision DSSP::pushed(const PushId& push, Time now) {
 }
 
 Decision DSSP::left(WorkerId id, Time now) {
-  end_step(workers_[id]);
+  end_step(id, false);
   waiting_.erase(id);
   Decision decision{.reason = cat("worker ", id, " left")};
   release_waiting(decision, now);
   return decision;
 }
 
-void DSSP::end_step(const Worker& worker) {
-  running_.erase(worker.release);
+void DSSP::end_step(WorkerId id, bool begins_next) {
+  Worker& worker = workers_[id];
+  if (const auto begun = std::exchange(worker.begun, std::nullopt)) running_.erase(*begun);
+  if (begins_next) running_[worker.begun.emplace(worker.release)] = id;
   const std::uint64_t oldest = running_.empty() ? releases_ + 1 : running_.begin()->first;
   while (!counted_.empty() && counted_.front().last_release < oldest) {
     --workers_[counted_.front().worker].lead;
@@ -75,9 +79,10 @@ void DSSP::release_waiting(Decision& decision, Time now) {
   }
   for (const WorkerId id : decision.release) {
     waiting_.erase(id);
-    workers_[id].released = now;
-    workers_[id].release = ++releases_;
-    running_[releases_] = id;
+    Worker& worker = workers_[id];
+    worker.released = now;
+    worker.release = ++releases_;
+    if (!worker.begun) running_[worker.begun.emplace(releases_)] = id;
   }
 }
 

@@ -27,6 +27,7 @@ namespace paceline::sync {
 //     and runs again after each event, for every waiting worker.
 //   - A step is measured from the release to the push, without the time that a worker waits.
 //   - Workers come and go. A worker that returns keeps its lead. A stalled worker leaves too.
+//   - A step that is computed ahead counts from the release whose weights it uses.
 //
 // Invariants:
 //   (1) no worker is released with a lead above `high`, and none waits with at most `low`;
@@ -40,12 +41,15 @@ class DSSP final : public PolicyBase {
   DSSP(Step low, Step high) : low_(low), high_(high) {}
   std::string spec() const override;
   bool allows_takeovers() const override { return true; }
+  // Such a worker has a lead of 1 over its own next step.
+  bool allows_lookahead(WorkerId /*worker*/) const override { return low_ > 0; }
 
  private:
   struct Worker {
     Time released{};
-    std::uint64_t release = 0;         // Number of its last release. All workers share the count.
-    std::optional<Duration> interval;  // Duration of its last step since it joined.
+    std::uint64_t release = 0;           // Number of its last release. All workers share the count.
+    std::optional<std::uint64_t> begun;  // The release whose weights its running step uses.
+    std::optional<Duration> interval;    // Duration of its last step since it joined.
     Step lead = 0;
   };
   struct CountedPush {
@@ -57,7 +61,7 @@ class DSSP final : public PolicyBase {
   Decision pushed(const PushId& push, Time now) override;
   Decision left(WorkerId id, Time now) override;
 
-  void end_step(const Worker& worker);
+  void end_step(WorkerId id, bool begins_next);
   bool may_start(WorkerId id, Time now) const;
   std::string explain(WorkerId id, Time now) const;
   void release_waiting(Decision& decision, Time now);
@@ -66,7 +70,7 @@ class DSSP final : public PolicyBase {
   Step high_;
   std::uint64_t releases_ = 0;
   WorkerTable<Worker> workers_;
-  std::map<std::uint64_t, WorkerId> running_;  // By the number of the release, so oldest first.
+  std::map<std::uint64_t, WorkerId> running_;  // By Worker::begun, so oldest first.
   std::set<WorkerId> waiting_;
   std::deque<CountedPush> counted_;  // The pushes since the oldest running step began.
 };

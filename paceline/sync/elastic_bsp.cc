@@ -25,6 +25,12 @@ std::string ElasticBSP::spec() const {
              options_.points == Points::Paper ? ",points=paper" : "");
 }
 
+bool ElasticBSP::allows_lookahead(WorkerId id) const {
+  const Worker& worker = workers_.at(id);
+  const bool may_be_last = worker.is_overdue || was_last(worker) || (planned_ && worker.quota == 0);
+  return allows_takeovers() && !may_be_last;
+}
+
 Decision ElasticBSP::joined(WorkerId id, Time now) {
   workers_[id] = Worker{.released = now, .last_push = now};
   return {.release = {id},
@@ -39,11 +45,11 @@ Decision ElasticBSP::pushed(const PushId& push, Time now) {
   note_interval(worker, interval);
   worker.last_push = now;
   const bool is_planned_last = was_last(worker);
-  const bool is_overdue = deadline_ && now > *deadline_;
+  worker.is_overdue = deadline_ && now > *deadline_;
   if (++worker.pushes == kMonitoredPushes) ++monitored_;
 
   Decision decision;
-  if (is_planned_last || is_overdue) {
+  if ((is_planned_last || worker.is_overdue) && !find(push.worker)->begins_next) {
     deadline_ = std::min(deadline_.value_or(Time::max()), now + planned_wait_ + interval);
     buffer_.push_back(push);
     worker.waiting = true;
@@ -160,7 +166,7 @@ void ElasticBSP::make_barrier(Decision& decision, Time now) {
     worker.released = now;
     worker.pushes = 0;
     worker.quota = 0;
-    worker.waiting = false;
+    worker.waiting = worker.is_overdue = false;
     decision.release.push_back(id);
   }
   buffer_.clear();

@@ -41,6 +41,8 @@ namespace paceline::sync {
 //   - The policy predicts R_p = max(R, ceil(2 max I / I_p)) steps of worker p (I: time of a step).
 //     That covers two steps of the slowest worker. With R alone, fast workers wait.
 //   - Workers come and go. A stalled worker leaves too, unless an option selects a published form.
+//   - Nobody computes across a barrier. So if a worker has begun its next step ahead, its push is
+//     not its last one, whatever (4), (6) and (8) say. It may not compute ahead again after that.
 //
 // Invariants:
 //   (1) a push is applied once: when it comes, or at the next barrier;
@@ -73,6 +75,7 @@ class ElasticBSP final : public PolicyBase {
   bool allows_takeovers() const override {
     return options_.predictor == Predictor::Mean && options_.points == Points::Future;
   }
+  bool allows_lookahead(WorkerId worker) const override;
 
  private:
   struct Worker {
@@ -83,6 +86,7 @@ class ElasticBSP final : public PolicyBase {
     std::uint64_t pushes = 0;     // in this superstep
     std::uint64_t quota = 0;      // pushes to make in this superstep; 0: none set
     bool waiting = false;
+    bool is_overdue = false;  // It has pushed after the deadline.
   };
 
   Decision joined(WorkerId id, Time now) override;

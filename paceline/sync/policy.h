@@ -23,6 +23,8 @@ struct Joined {
 // Every server holds this gradient.
 struct Pushed {
   PushId push;
+  // The worker has begun its next step, on the weights of this one. See allows_lookahead().
+  bool begins_next = false;
   bool operator==(const Pushed&) const = default;
 };
 
@@ -91,6 +93,9 @@ class SyncPolicy {
   virtual bool drops_late_pushes() const { return false; }
   // May the run cancel a step that is far overdue? The policy then gets Left, and later Joined.
   virtual bool allows_takeovers() const { return false; }
+  // May this worker, which it has just released, begin a further step before its next release? Its
+  // push then says whether it has. The next gradient is older by one step in that case.
+  virtual bool allows_lookahead(WorkerId /*worker*/) const { return false; }
   // Is each update the mean over all samples of its superstep? Then a superstep can be one batch of
   // a script, and the run makes the steps of one machine.
   virtual bool applies_whole_supersteps() const { return false; }

@@ -48,6 +48,7 @@ std::optional<Decision> PolicyBase::accept(const Pushed& event, Time now) {
   Worker* const worker = workers_.find(event.push.worker);
   if (worker == nullptr || !worker->released || event.push <= worker->newest) return std::nullopt;
   worker->released = false;
+  worker->begins_next = event.begins_next;
   worker->newest = event.push;
   worker->undecided.push_back(event.push);
   return pushed(event.push, now);

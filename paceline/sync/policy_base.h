@@ -44,6 +44,7 @@ class PolicyBase : public SyncPolicy {
     bool in = false;
     bool released = false;
     bool away = false;              // The worker is out, but the policy reserves its slot.
+    bool begins_next = false;       // Pushed::begins_next of its newest push.
     std::optional<PushId> newest;   // its newest push
     std::vector<PushId> undecided;  // neither applied nor dropped yet
   };

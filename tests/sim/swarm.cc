@@ -11,6 +11,7 @@
 //   paceline-swarm --partitions --seeds 1-2000  gives each host only some partitions of the data
 //   paceline-swarm --tables --seeds 1-2000      trains models with sparse tables
 //   paceline-swarm --unstable --seeds 1-2000    makes SGD unstable with stale gradients
+//   paceline-swarm --ahead --seeds 1-2000       lets distant workers compute ahead
 //   paceline-swarm --rough --seeds 1-20000      runs lockstep with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times heterogeneous hosts (lockstep/fleet.h)
 //   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
@@ -59,7 +60,7 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
                words[i] == "--fleets" || words[i] == "--long-fleets" || words[i] == "--reboots" ||
                words[i] == "--freezes" || words[i] == "--stalls" || words[i] == "--partitions" ||
-               words[i] == "--tables" || words[i] == "--unstable") {
+               words[i] == "--tables" || words[i] == "--unstable" || words[i] == "--ahead") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -103,6 +104,7 @@ struct Sum {
   std::uint64_t stalls = 0;
   std::uint64_t replayed_steps = 0;
   std::uint64_t regroupings = 0;
+  std::uint64_t passes_ahead = 0;
   std::uint64_t events = 0;
   std::map<std::string, std::uint64_t> table_paths;
   lockstep::FleetCheck fleets;
@@ -125,6 +127,7 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
   };
   const SimResult result = check();
   if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
+  sum.passes_ahead += result.passes_ahead;
   sum.events += result.events;
   sum.regroupings += result.regroupings;
   for (const auto& [path, count] : result.table_paths) sum.table_paths[path] += count;
@@ -157,6 +160,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--partitions") return {.ps = draw_partitioned(seed)};
   if (arguments.kind == "--tables") return {.ps = draw_tables(seed)};
   if (arguments.kind == "--unstable") return {.ps = draw_unstable(seed)};
+  if (arguments.kind == "--ahead") return {.ps = draw_ahead(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--long-fleets") return {.lockstep = lockstep::draw_long_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
@@ -211,6 +215,7 @@ int swarm(const Arguments& arguments) {
                   " thousand events/s, ", fixed(took.count(), 1), " s")
                   .c_str());
   if (arguments.kind == "--partitions") std::puts(cat(sum->regroupings, " regroupings").c_str());
+  if (arguments.kind == "--ahead") std::puts(cat(sum->passes_ahead, " passes ahead").c_str());
   for (const auto& [path, count] : sum->table_paths) std::puts(cat(count, " ", path).c_str());
   if (arguments.kind == "--fleets") {
     constexpr std::uint64_t kFleetsForAMedian = 500;
@@ -229,7 +234,7 @@ int main(int argc, char** argv) {
     std::fprintf(stderr,
                  "usage: paceline-swarm "
                  "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--stalls|--rough|--fleets|"
-                 "--long-fleets|--partitions|--tables|--unstable] "
+                 "--long-fleets|--partitions|--tables|--unstable|--ahead] "
                  "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }

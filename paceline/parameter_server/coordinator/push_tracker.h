@@ -16,11 +16,17 @@
 // push (invariant 2).
 namespace paceline::parameter_server {
 
+// The state of the run at a release.
+struct UsedWeights {
+  Version version = 0;
+  std::uint64_t samples_applied = 0;
+};
+
 // A push that the policy has released and has not decided.
 struct PendingPush {
   PushId id;
-  Version version = 0;                // of the parameters that the worker got
-  std::uint64_t samples_applied = 0;  // by the run, at the release
+  Version version = 0;                // of the parameters that its gradient uses
+  std::uint64_t samples_applied = 0;  // by the run, at that version
   std::vector<bool> is_held;          // [servers]
   // Known once all servers hold the push.
   std::vector<Batch> trained = {};  // Samples that the push stands for.
@@ -29,6 +35,7 @@ struct PendingPush {
   double norm = 0;                  // See protocol::Push.
   protocol::Reduction reduction = {};
   protocol::Arrival arrival = {};  // All shards, as if they had arrived at the same time.
+  UsedWeights released = {};       // Newer than `version` if the step has begun before its release.
 
   bool is_complete() const { return std::ranges::find(is_held, false) == is_held.end(); }
   // The server holds the push. True: this report completes it, which happens once.

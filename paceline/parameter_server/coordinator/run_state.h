@@ -17,6 +17,9 @@ struct WorkerLease {
   LeasedSamples samples;
   bool is_in_flight = false;  // It computes `step`, and the policy has not released it yet.
   bool knows_code = false;    // It has pushed under the present code.
+  std::optional<protocol::Lookahead> lookahead = {};  // For `step`.
+  std::uint64_t passes_ahead = 0;         // Passes that it needs samples for, beside its next one.
+  std::optional<UsedWeights> begun = {};  // Set if it has begun `next_step` before its release.
 
   PushId push(WorkerId worker) const { return {worker, incarnation, step}; }
 

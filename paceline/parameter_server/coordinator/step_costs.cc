@@ -45,24 +45,39 @@ std::optional<double> StepCosts::pushed(const PushId& push, double share, Time n
 }
 
 std::optional<double> StepCosts::reported(const PushId& push, Duration pass,
-                                          std::uint32_t gradients) {
+                                          std::uint32_t gradients,
+                                          std::optional<Duration> held_back) {
   OpenStep* const step = find(push);
   if (step == nullptr) return std::nullopt;
   step->pass = std::max(pass, Duration{1});
   step->gradients = std::max(gradients, 1U);
+  step->held_back = held_back;
   return close_if_complete(*step);
 }
 
 std::optional<double> StepCosts::close_if_complete(const OpenStep& step) {
   if (!step.pushed || !step.pass) return std::nullopt;
   const PushId push = step.push;
-  const double exchange = std::max(to_seconds(*step.pushed - step.released - *step.pass), 0.0);
+  const auto seconds_beside = [&](Duration part) {
+    return std::max(to_seconds(*step.pushed - step.released - part), 0.0);
+  };
+  const double exchange = seconds_beside(step.held_back.value_or(*step.pass));
   Worker& worker = workers_[push.worker];
-  add(worker, {step.share, to_seconds(*step.pass) / step.gradients, exchange});
+  const double share = step.held_back ? step.share / step.gradients : step.share;
+  add(worker, {share, to_seconds(*step.pass) / step.gradients, exchange});
+  if (step.held_back) worker.gaps.push_back(seconds_beside(*step.pass) / step.gradients);
+  if (worker.gaps.size() > kRememberedSteps) worker.gaps.pop_front();
   worker.open[push.step % 2].reset();
   // The first pass includes the warm-up.
   if (worker.recent.size() > 1) stats_.workers[push.worker.value].cost = cost_of(worker);
   return exchange;
+}
+
+double StepCosts::passes_per_exchange(WorkerId id) const {
+  const auto worker = workers_.find(id);
+  if (worker == workers_.end() || worker->second.recent.empty()) return 0;
+  const std::deque<Timing>& recent = worker->second.recent;
+  return median_of(recent, &Timing::exchange) / median_of(recent, &Timing::pass);
 }
 
 double StepCosts::seconds_since(const PushId& push, Time now) const {
@@ -85,7 +100,13 @@ std::map<WorkerId, Pace> StepCosts::paces_of(std::span<const WorkerId> workers) 
   Pace usual;
   if (!paces.empty())
     usual = {mean(&Pace::overhead), mean(&Pace::per_batch), mean(&Pace::whole_pass)};
-  for (const WorkerId id : workers) paces.try_emplace(id, usual);
+  // A distant worker's first pushes wait for TCP's slow start.
+  Pace distant = usual;
+  distant.delay = usual.whole_pass / 2;
+  for (const WorkerId id : workers) {
+    const bool computes_ahead = workers_.contains(id) && workers_.at(id).passes > 0;
+    paces.try_emplace(id, computes_ahead ? distant : usual);
+  }
   return paces;
 }
 
@@ -103,7 +124,14 @@ std::optional<Pace> StepCosts::pace_of(WorkerId id) const {
   const double latest = last.pass / (fixed + (1 - fixed) * last.share);
   const bool has_changed = latest > kClearChange * cost.batch || kClearChange * latest < cost.batch;
   const double whole = has_changed ? std::min(latest, kMaxSlowdown * cost.batch) : cost.batch;
-  return Pace{cost.exchange + fixed * whole, (1 - fixed) * whole, whole};
+  const auto& [open, recent, fixed_shares, gaps, passes] = worker->second;
+  if (passes == 0) return Pace{cost.exchange + fixed * whole, (1 - fixed) * whole, whole};
+  const double gap = gaps.empty() ? 0 : median_of(gaps, std::identity{});
+  return Pace{.overhead = gap + fixed * whole,
+              .per_batch = (1 - fixed) * whole,
+              .whole_pass = whole,
+              .delay = static_cast<double>(passes - 1) * median_of(recent, &Timing::pass),
+              .hidden_exchange = cost.exchange};
 }
 
 void StepCosts::add(Worker& worker, const Timing& timing) {

@@ -15,6 +15,9 @@ struct Pace {
   double overhead = 0;    // The exchange, and the fixed cost of a pass.
   double per_batch = 1;   // The rest of a whole batch's pass. It is above 0.
   double whole_pass = 1;  // A whole batch without the exchange.
+  // A worker that computes ahead hides its exchange. But a pass then waits this long for its push.
+  double delay = 0;
+  double hidden_exchange = 0;
 
   double seconds(double share) const { return overhead + share * per_batch; }
   double share_within(double seconds) const { return (seconds - overhead) / per_batch; }
@@ -36,9 +39,15 @@ class StepCosts {
   void released(const PushId& push, Time now);
   // These two come in any order, and the report may come after the next release. The later one
   // returns the seconds of the step's exchange. A step computes `gradients` gradients, each of the
-  // given `share` of a batch.
+  // given `share` of a batch. If it has begun before its release, they have that share together,
+  // and `held_back` is the time from its parameters to its push.
   std::optional<double> pushed(const PushId& push, double share, Time now);
-  std::optional<double> reported(const PushId& push, Duration pass, std::uint32_t gradients);
+  std::optional<double> reported(const PushId& push, Duration pass, std::uint32_t gradients,
+                                 std::optional<Duration> held_back = {});
+  // From now on the worker computes ahead, with this number of passes for each push. 0: it does
+  // not.
+  void expect_passes(WorkerId worker, std::uint64_t passes) { workers_[worker].passes = passes; }
+  double passes_per_exchange(WorkerId worker) const;  // 0 without a measurement.
 
   // A worker without a measurement gets the mean pace of the others.
   std::map<WorkerId, Pace> paces_of(std::span<const WorkerId> workers) const;
@@ -52,6 +61,7 @@ class StepCosts {
     std::optional<Time> pushed = {};
     std::optional<Duration> pass = {};
     double gradients = 1;
+    std::optional<Duration> held_back = {};
   };
   struct Timing {
     double share = 0;
@@ -62,6 +72,8 @@ class StepCosts {
     std::array<std::optional<OpenStep>, 2> open;  // By the parity of the step.
     std::deque<Timing> recent;
     std::deque<double> fixed_shares;
+    std::deque<double> gaps;  // Seconds between two passes while it computes ahead.
+    std::uint64_t passes = 0;
   };
 
   OpenStep* find(const PushId& push);

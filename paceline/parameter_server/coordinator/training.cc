@@ -125,7 +125,8 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
     if (!regrouping_ || !regrouping_->speeds().begin_probe(push, out_.now()))
       tell_cancelled(worker);
   }
-  if (guard_.is_returning() && pushes_.size() == 0) return_to_calm_weights(decide);
+  if (guard_.is_returning() && pushes_.size() == 0 && !leases_.has_begun_steps())
+    return_to_calm_weights(decide);
   if (has_updates && regrouping_) next_group_ = regrouping_->after_update();
   if (pushes_.size() == 0) ledger_.begin_superstep();  // Nobody owes a push, so this is a barrier.
   for (const WorkerId worker : decision.release) {
@@ -304,9 +305,10 @@ void Training::regroup() {
 void Training::release(WorkerId id, protocol::Decide& decide) {
   WorkerLease& worker = leases_[id];
   const bool is_in_flight = std::exchange(worker.is_in_flight, false);
-  if (!is_in_flight && (guard_.holds_workers() || assignment_->must_wait(id))) return drain(id);
-  if (!is_in_flight && assignment_->has_outdated_lease(id)) leases_.take_back(id);
-  if (!leases_.supply(id) && !is_in_flight) return drain(id);
+  const bool has_begun = is_in_flight || worker.begun;
+  if (!has_begun && (guard_.holds_workers() || assignment_->must_wait(id))) return drain(id);
+  if (!has_begun && assignment_->has_outdated_lease(id)) leases_.take_back(id);
+  if (!supply(id) && !is_in_flight) return drain(id);
   slots_.apply(id, SlotEvent::Release, out_.now());
   metrics_.released(id);
   const auto& batches = worker.samples.batches();
@@ -317,14 +319,28 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   const PushId push = worker.push(id);
   costs_.released(push, out_.now());
   if (regrouping_) regrouping_->released(push);
+  const UsedWeights newest{version_, ledger_.applied_count()};
+  const UsedWeights used = worker.begun.value_or(newest);
+  if (worker.passes_ahead > 0) worker.lookahead = lookahead_.terms(id, batches.front());
   pushes_.expect({.id = push,
-                  .version = version_,
-                  .samples_applied = ledger_.applied_count(),
+                  .version = used.version,
+                  .samples_applied = used.samples_applied,
                   .is_held = std::vector<bool>(options_.servers),
-                  .first = {.planned = batches.front().planned}});
+                  .first = {.planned = batches.front().planned},
+                  .released = newest});
   decide.recipients.push_back({worker_node(id), push.incarnation, push.step,
                                compression_.choose(out_.now(), push, strategy_.code(),
-                                                   ledger_.is_at_stop(roster_.epochs()))});
+                                                   ledger_.is_at_stop(roster_.epochs())),
+                               version_ == 0 ? roster_.fingerprint(id) : ""});
+}
+
+// A worker that computes ahead needs the samples of this step and of the next one.
+bool Training::supply(WorkerId id) {
+  const std::uint64_t passes = guard_.holds_workers() ? 0 : lookahead_.passes_per_push(id);
+  leases_[id].passes_ahead = passes > 0 ? 2 * passes - 1 : 0;
+  leases_[id].lookahead.reset();
+  costs_.expect_passes(id, passes);
+  return leases_.supply(id);
 }
 
 void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.message_for(id)); }
@@ -388,17 +404,19 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   if (!push->hold(server, held.arrival)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);
-  roster_.reach(id, push->first.begin + push->first.count);
   metrics_.pushed(id);
   deadlines_.pushed(id, out_.now());
-  deadlines_.computed({push->first.begin, push->first.count});
+  for (const Batch& batch : push->trained.empty() ? push->failed : push->trained) {
+    roster_.reach(id, batch.begin + batch.count);
+    deadlines_.computed({batch.begin, batch.count});
+  }
   time_step(*push);
   if (push->trained.empty()) {
     note_empty(held.push);
   } else {
     empty_.count = 0;
   }
-  feed(sync::Pushed{held.push});
+  feed(sync::Pushed{held.push, leases_[id].begun.has_value()});
   if (is_leaving(id)) dismiss(id);
   return true;
 }
@@ -452,7 +470,9 @@ void Training::take(WorkerId id, const protocol::Ask& ask) {
 void Training::take(WorkerId id, const protocol::Progress& progress) {
   const PushId push{id, progress.incarnation, progress.step};
   const Duration pass = core::duration_of(progress.compute_nanoseconds);
-  note_exchange(push, costs_.reported(push, pass, progress.gradients));
+  std::optional<Duration> held_back;
+  if (progress.released_nanoseconds) held_back = core::duration_of(*progress.released_nanoseconds);
+  note_exchange(push, costs_.reported(push, pass, progress.gradients, held_back));
   if (regrouping_ && regrouping_->speeds().reported(push, pass, out_.now())) tell_cancelled(id);
   links_.pulled(id, progress.pull);
 }

@@ -13,6 +13,7 @@
 #include "paceline/parameter_server/coordinator/groups/regrouping.h"
 #include "paceline/parameter_server/coordinator/guard/staleness_guard.h"
 #include "paceline/parameter_server/coordinator/link_estimates.h"
+#include "paceline/parameter_server/coordinator/lookahead_choice.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
@@ -120,6 +121,7 @@ class Training {
   void tell_cancelled(WorkerId worker);
   void regroup();
   void release(WorkerId worker, protocol::Decide& decide);
+  bool supply(WorkerId worker);
   void send_lease(WorkerId worker);
   void ask_evaluation(protocol::Decide& decide, bool is_last);
   void publish(protocol::Decide decide);
@@ -160,6 +162,8 @@ class Training {
   StalenessGuard guard_;
   StepDeadlines deadlines_;
   StepCosts costs_{metrics_.stats()};
+  LookaheadChoice lookahead_{
+      {options_, roster_, strategy_, *assignment_, costs_, update_rule_, metrics_.stats()}};
   SplitAdvice split_advice_{roster_, strategy_, costs_, metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};
   core::RejoinWait rejoin_{options_.timeouts, roster_.machines()};

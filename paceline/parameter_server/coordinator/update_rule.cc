@@ -47,6 +47,7 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
   add_clipping(update, pushes, max_norm);
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
+    if (push.version < push.released.version) has_early_steps_ = true;
     behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /
                  step_size(push));
   }
@@ -55,9 +56,17 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
       backdating != protocol::Backdating{}) {
     update.backdating = backdating;
     if (options_.lr_scale != optim::LrScale::PerUpdate)
-      update.lr *= static_cast<float>(cooldown(step_size(pushes.front())));
+      update.lr *= static_cast<float>(damping() * cooldown(step_size(pushes.front())));
   }
   return update;
+}
+
+// Adam's steps do not shrink with the gradient, so very stale ones keep the model from settling.
+// Under SGD, damping did harm.
+double UpdateRule::damping() const {
+  const auto is_sgd = [](const protocol::OptimizerConfig& config) { return config.name == "sgd"; };
+  if (!has_early_steps_ || std::ranges::any_of(roster_.optimizer_configs(), is_sgd)) return 1;
+  return kUndampedStaleness / std::max(behind_.value(), kUndampedStaleness);
 }
 
 // A very stale gradient throws the model off for a moment. In mid-run, the next fresh gradients

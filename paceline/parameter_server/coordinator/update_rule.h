@@ -15,6 +15,8 @@ namespace paceline::parameter_server {
 // momentum_scale switch these two corrections off.
 class UpdateRule {
  public:
+  static constexpr double kUndampedStaleness = 2.5;  // in steps
+
   UpdateRule(const CoordinatorOptions& options, const Roster& roster, const Ledger& ledger,
              core::RunStats& stats)
       : options_(options), roster_(roster), ledger_(ledger), stats_(stats) {}
@@ -25,6 +27,8 @@ class UpdateRule {
                         float max_norm = 0);
 
   double mean_staleness() const { return behind_.value(); }  // in steps
+  // Returns the factor on the learning rate. It is 1 unless workers compute ahead under Adam.
+  double damping() const;
   void resume(double mean_staleness, Version version) { behind_ = {mean_staleness, version}; }
 
  private:
@@ -35,6 +39,7 @@ class UpdateRule {
   const Ledger& ledger_;
   core::RunStats& stats_;
   optim::MeanStaleness behind_;
+  bool has_early_steps_ = false;  // Some step has begun before its release.
 };
 
 }  // namespace paceline::parameter_server

@@ -208,6 +208,14 @@ optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer)
           optimizer.eps,          optimizer.lr_decay, optimizer.initial_accumulator_value};
 }
 
+std::vector<optim::Hyperparameters> for_optimizer(
+    std::span<const protocol::Hyperparameters> groups) {
+  std::vector<optim::Hyperparameters> converted;
+  for (const auto& [rate, optimizer, skipped] : groups)
+    converted.push_back({rate, from_protocol(optimizer), skipped});
+  return converted;
+}
+
 std::optional<std::uint32_t> slot_in(const protocol::Coding& coding, WorkerId worker) {
   if (coding.ranks.empty()) {
     return worker.value < coding.workers ? std::optional(worker.value) : std::nullopt;
@@ -269,14 +277,17 @@ core::MoreComputed carry_out(const core::ComputeMore& more) {
   return computed;
 }
 
+std::shared_ptr<GradientEncoder> make_plain_encoder(const EncoderOptions& options) {
+  return std::make_shared<PlainEncoder>(options);
+}
+
 Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOptions& options,
                                                                const CodeLibrary* codes) {
   if (options.coding.spec.empty())
-    return with_tables(with_quantization(std::make_shared<PlainEncoder>(options), options),
-                       options);
+    return with_tables(with_quantization(make_plain_encoder(options), options), options);
   if (codes == nullptr) return fail(no_codes(options.coding));
   const std::optional<std::uint32_t> slot = slot_in(options.coding, options.worker);
-  if (!slot) return std::make_shared<PlainEncoder>(options);  // It gets no step.
+  if (!slot) return make_plain_encoder(options);  // It gets no step.
   if (options.coding.has_plain_pushes) return make_group_encoder(options, *slot);
   if (has_tables(options.tensors)) return fail(no_code_for_tables(options.coding.spec));
   return codes->encoder(options);

@@ -14,7 +14,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/base/worker_table.h"
 #include "paceline/core/outbox.h"
-#include "paceline/optim/optimizer.h"
+#include "paceline/optim/shard_optimizer.h"
 #include "paceline/parameter_server/push/trainer.h"
 #include "paceline/parameter_server/tables/row_codec.h"
 #include "paceline/protocol/messages.h"
@@ -53,6 +53,9 @@ struct EncoderOptions {
 
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);
 optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer);
+// The result refers to `groups`.
+std::vector<optim::Hyperparameters> for_optimizer(
+    std::span<const protocol::Hyperparameters> groups);
 
 // An encoder makes the pushes of one incarnation of a worker.
 class GradientEncoder {
@@ -84,6 +87,8 @@ core::GradientComputed carry_out(const core::Compute& compute, Trainer& trainer,
                                  const std::atomic<bool>& cancelled);
 core::MoreComputed carry_out(const core::ComputeMore& more);
 
+// Makes one float32 gradient, without a code, compression or tables.
+std::shared_ptr<GradientEncoder> make_plain_encoder(const EncoderOptions& options);
 // Makes pushes of the kind that the run's coding names. If codes is null, a run with a code is an
 // error.
 Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOptions& options,
@@ -102,9 +107,10 @@ struct HeldPush {
   Version version = 0;  // Version from which its worker started.
   protocol::Reduction reduction = {};
   protocol::Arrival arrival = {};
-  RowSection rows = {};  // Empty if the push has no samples.
-  Time reported{};       // Time of the last report to the coordinator.
-  Duration wait{};       // Delay until the next report. 0 before the first.
+  RowSection rows = {};      // Empty if the push has no samples.
+  bool begins_next = false;  // See protocol::Push.
+  Time reported{};           // Time of the last report to the coordinator.
+  Duration wait{};           // Delay until the next report. 0 before the first.
 };
 
 // Names the push that a worker makes from these parameters.

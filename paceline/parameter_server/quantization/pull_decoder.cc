@@ -9,20 +9,22 @@
 namespace paceline::parameter_server {
 
 PullDecoder::PullDecoder(core::Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
-                         std::span<const protocol::Shard> shards)
-    : out_(out), pool_(pool) {
+                         std::span<const protocol::Shard> shards, Payload own)
+    : out_(out), pool_(pool), own_(std::move(own)) {
   for (const protocol::Shard& shard : shards) {
     shards_.push_back({parts_in(tensors, shard.begin, shard.begin + shard.count),
-                       dense_count_in(tensors, shard.begin, shard.count) * sizeof(float)});
+                       dense_count_in(tensors, shard.begin, shard.count) * sizeof(float),
+                       shard.begin * sizeof(float)});
   }
 }
 
 Payload PullDecoder::decode(std::uint32_t server, const protocol::Parameters& head,
-                            const Payload& payload) {
+                            Payload payload) {
   Shard& shard = shards_[server];
   const protocol::PullFormat& format = head.format;
   pulled_bytes_ += head.rows.bytes + size_of(payload);
   plain_bytes_ += head.rows.bytes + shard.plain_size;
+  if (format.is_own && own_) payload = slice(own_, shard.offset, shard.plain_size);
   if (shard.plain_size == 0) return pool_.take(0);  // The shard has only tables.
   if (!is_quantized(format.compression.type)) shard.view = nullptr;
   if (format.view == 0) return payload;

@@ -14,13 +14,13 @@ namespace paceline::parameter_server {
 // After a lost or overtaken message it asks for a whole view.
 class PullDecoder {
  public:
-  // `out` and `pool` outlive the decoder.
+  // `out` and `pool` outlive the decoder. `own` has the worker's initial parameters, or is null.
   PullDecoder(core::Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
-              std::span<const protocol::Shard> shards);
+              std::span<const protocol::Shard> shards, Payload own = {});
 
   // Returns the dense float32 weights for the step, or null. Call it also for a cancelled step,
   // because the next difference builds on its view.
-  Payload decode(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
+  Payload decode(std::uint32_t server, const protocol::Parameters& head, Payload payload);
   // The next step uses this pull, which decode() has taken. A later pull may arrive before then.
   void keep_exact(std::uint32_t server, const protocol::PullFormat& format, const Payload& payload);
   // Returns the exact shards that came beside the step's views, or nothing if one is missing.
@@ -33,6 +33,7 @@ class PullDecoder {
   struct Shard {
     std::vector<ShardPart> parts;
     std::size_t plain_size = 0;  // bytes
+    std::size_t offset = 0;      // bytes
     std::uint64_t server_process = 0;
     std::uint64_t number = 0;
     Payload view = {};
@@ -46,6 +47,7 @@ class PullDecoder {
 
   core::Outbox& out_;
   BufferPool& pool_;
+  Payload own_;
   std::vector<Shard> shards_;
   std::uint64_t pulled_bytes_ = 0;
   std::uint64_t plain_bytes_ = 0;

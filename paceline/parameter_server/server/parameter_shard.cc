@@ -7,24 +7,6 @@
 #include "paceline/base/copy.h"
 
 namespace paceline::parameter_server {
-namespace {
-
-std::vector<optim::Hyperparameters> for_optimizer(
-    std::span<const protocol::Hyperparameters> groups) {
-  std::vector<optim::Hyperparameters> converted;
-  for (const auto& [rate, optimizer, skipped] : groups)
-    converted.push_back({rate, from_protocol(optimizer), skipped});
-  return converted;
-}
-
-optim::Clipping clipping_of(const protocol::Update& update) {
-  constexpr double kEpsilon = 1e-6;  // As in torch.nn.utils.clip_grad_norm_.
-  const double scale =
-      update.norm ? static_cast<double>(update.max_norm) / (*update.norm + kEpsilon) : 1;
-  return {static_cast<float>(std::min(scale, 1.0)), update.max_value};
-}
-
-}  // namespace
 
 Status ParameterShard::configure(const protocol::Configure& configure) {
   std::vector<optim::OptimizerConfig> configs;
@@ -80,7 +62,9 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   const bool has_values = script_buffers_.take(update, pushes, version, parameters_);
   optimizer_->begin(update.lr, has_values ? 0 : update.share, {share, rate, behind},
-                    for_optimizer(scheduled), clipping_of(update));
+                    for_optimizer(scheduled),
+                    optim::Clipping::of(update.norm.value_or(0), update.norm ? update.max_norm : 0,
+                                        update.max_value));
   const MutablePayload copy = will_be_sent ? pool_->take(dense().size_bytes()) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
     const auto moved = std::span(parameters_).subspan(first, mean.size());

@@ -134,6 +134,7 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
       return;
     }
     shard_.set_parameters(values);
+    fingerprint_ = initialise.fingerprint;
     if (is_checkpoint) {
       version_ = initialise.version;
       first_progress_ = initialise.progress;
@@ -203,9 +204,10 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   Status fits = shard_.check(message.hyperparameters);
   if (fits) fits = merger_->check(message, payload, version_);
   if (!fits) return refuse(fits.error());
+  const Version used = std::min(worker->version, message.earlier_weights.value_or(worker->version));
   worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
-                          message.norm, worker->version, message.reduction,
-                          arrival_of(encoded, arrival), std::move(*rows)});
+                          message.norm, used, message.reduction, arrival_of(encoded, arrival),
+                          std::move(*rows), message.begins_next});
   ++held_count_;
   unreported_.push_back(push);
   follow();
@@ -242,8 +244,9 @@ void Server::report(HeldPush& held) {
       held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
   report_due_ = std::min(report_due_, out_.now() + held.wait);
   told_ = decided_;
-  out_.send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
-                                         held.norm, held.reduction, held.arrival});
+  out_.send(kCoordinator,
+            protocol::Held{held.push, held.samples, decided_, repeated_, held.failed, held.norm,
+                           held.reduction, held.arrival, held.begins_next});
 }
 
 void Server::report_again() {
@@ -423,7 +426,11 @@ void Server::serve(const protocol::Recipient& recipient) {
   head.loss = loss_;
   if (recipient.node.role != Role::Worker)
     return out_.send(recipient.node, std::move(head), shard_.whole());
-  const Payload dense = pulls_.encode(recipient, head);
+  Payload dense = pulls_.encode(recipient, head);
+  const bool is_initial =
+      version_ == 0 && size_of(dense) == shard_.parameters().size_bytes() && head.format.base == 0;
+  head.format.is_own = is_initial && !fingerprint_.empty() && recipient.fingerprint == fingerprint_;
+  if (head.format.is_own) dense = nullptr;
   Payload payload = row_log_.encode(recipient.node, head, shard_.parameters(), dense);
   out_.send(recipient.node, std::move(head), std::move(payload));
 }

@@ -127,6 +127,7 @@ class Server {
 
   ParameterShard shard_;
   bool initialised_ = false;
+  std::string fingerprint_;  // Of the parameters at version 0, or empty.
   protocol::Configure configure_;
   std::unique_ptr<PushMerger> merger_;
   PullEncoder pulls_{{options_.index, options_.process_id, configure_, shard_, pool_}};

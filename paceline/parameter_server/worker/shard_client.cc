@@ -21,6 +21,11 @@ void ServerLinks::connect(std::span<const protocol::Shard> shards, core::Outbox&
   }
 }
 
+void ServerLinks::connect_early(std::uint32_t servers, core::Outbox& out) {
+  links_.resize(servers);
+  for (std::uint32_t s = 0; s < servers; ++s) out.emit(core::Connect{server_node(s), {}});
+}
+
 bool ServerLinks::set(NodeId node, bool is_up, Time now) {
   if (node.role != Role::Server || node.index >= size()) return false;
   Link& link = links_[node.index];
@@ -59,11 +64,12 @@ ShardClient::ShardClient(core::Outbox& out, ServerLinks& links, Incarnation inca
 // ---- first parameters ----
 
 // These buffers are needed once, so no pool should keep their memory.
-void ShardClient::initialise(std::size_t vectors, const std::vector<float>& scalars) {
+void ShardClient::initialise(std::size_t vectors, const std::vector<float>& scalars,
+                             const std::string& fingerprint) {
   const auto is_sending = [](const Shard& shard) { return shard.initial != nullptr; };
   if (std::ranges::any_of(shards_, is_sending)) return;
   if (std::ranges::all_of(shards_, &Shard::is_initialised)) return;
-  scalars_ = scalars;
+  initialise_ = {.scalars = scalars, .fingerprint = fingerprint};
   core::MakeInitial initial;
   HeapPool pool;
   for (Shard& shard : shards_) {
@@ -195,7 +201,7 @@ void ShardClient::take(std::uint32_t server, const protocol::Pong& pong,
 void ShardClient::send_lost(std::uint32_t server, std::optional<Step> awaited) {
   const Shard& shard = shards_[server];
   const NodeId node = server_node(server);
-  if (shard.initial) out_.send(node, protocol::Initialise{0, scalars_}, shard.initial);
+  if (shard.initial) out_.send(node, initialise_, shard.initial);
   if (awaited && !shard.parameters) out_.send(node, protocol::Pull{incarnation_, *awaited});
 }
 

@@ -25,6 +25,8 @@ class ServerLinks {
 
   // Connects to the servers of these shards, and keeps the links that it has already.
   void connect(std::span<const protocol::Shard> shards, core::Outbox& out);
+  // Opens the links before the addresses are known. The transport must find a server by its number.
+  void connect_early(std::uint32_t servers, core::Outbox& out);
   // False: the node is none of the servers, or nothing has changed for a link that was down.
   bool set(NodeId node, bool is_up, Time now);
   void forgive(Time now);  // The time until now does not count against a link.
@@ -56,7 +58,8 @@ class ShardClient {
 
   // ---- first parameters
   // Has the trainer make them, and sends them. vectors, scalars: of the optimizer's first state.
-  void initialise(std::size_t vectors, const std::vector<float>& scalars);
+  void initialise(std::size_t vectors, const std::vector<float>& scalars,
+                  const std::string& fingerprint = {});
   void initialised(std::uint32_t server);
   void link_lost(std::uint32_t server) { shards_[server].is_initialised = false; }
   bool is_prepared() const;
@@ -107,7 +110,7 @@ class ShardClient {
   ServerLinks& links_;
   Incarnation incarnation_;
   std::vector<Shard> shards_;
-  std::vector<float> scalars_;  // Sent with the first parameters.
+  protocol::Initialise initialise_;  // Sent with the first parameters.
   protocol::Push push_;
   std::uint64_t pushed_bytes_ = 0;
   std::uint64_t plain_bytes_ = 0;  // Size of the last push in plain float32.

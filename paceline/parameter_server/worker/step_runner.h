@@ -16,11 +16,24 @@ class StepRunner {
  public:
   explicit StepRunner(Incarnation incarnation) : incarnation_(incarnation) {}
 
-  void take(const protocol::Lease& lease);
+  // False: the run has taken back the samples of begin_pass().
+  bool take(const protocol::Lease& lease);
   // Begins next_step(). Null: its lease is missing. The caller adds the encoder and the parameters.
   std::optional<core::Compute> begin();
   // Returns Lease::coding of the step that began last.
-  const std::optional<protocol::Coding>& coding() const { return coding_; }
+  const std::optional<protocol::Coding>& coding() const { return last_.coding; }
+  const std::optional<protocol::Lookahead>& lookahead() const {
+    return last_.lookahead;
+  }                                                    // The same.
+  std::uint64_t batch() const { return last_.batch; }  // The same.
+
+  // ---- next_step() may begin before its release (ahead/ahead_steps.h)
+  bool can_begin_early() const;
+  // Returns the next samples for that step. Their count is 0 if the worker has none.
+  protocol::Range begin_pass();
+  // Makes that step the one that began last. False: its lease is missing.
+  bool release();
+
   enum class Cancelled : std::uint8_t { Nothing, NextStep, LastStep };
   Cancelled cancel(Step step);
 
@@ -40,19 +53,21 @@ class StepRunner {
     std::uint64_t batch = 1;
     std::uint32_t partitions = 1;
     std::optional<protocol::Coding> coding = {};
+    std::optional<protocol::Lookahead> lookahead = {};
   };
 
   Incarnation incarnation_;
   std::map<Step, Terms> leased_;  // Steps that have not begun. There are at most two.
   Step next_step_ = 0;
   std::uint64_t last_count_ = 0;
-  std::optional<protocol::Coding> coding_;
+  Terms last_;
   bool is_in_flight_ = false;  // The run may still apply the step that began last.
 
-  protocol::SampleStream stream_;  // Samples from the step that began last on.
-  bool has_more_ = false;          // Lease::more of the newest lease.
-  std::uint64_t confirmed_ = 0;    // Index of the first sample of the newest lease.
-  std::uint64_t used_ = 0;         // Index of the first sample of the next step.
+  protocol::SampleStream stream_;             // Samples from the step that began last on.
+  bool has_more_ = false;                     // Lease::more of the newest lease.
+  std::uint64_t confirmed_ = 0;               // Index of the first sample of the newest lease.
+  std::uint64_t used_ = 0;                    // Index of the first sample of the next step or pass.
+  std::optional<std::uint64_t> begun_early_;  // Index of the first sample of begin_pass().
 };
 
 }  // namespace paceline::parameter_server

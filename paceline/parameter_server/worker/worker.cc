@@ -63,6 +63,7 @@ void Worker::on(const core::Received& received) {
 
 void Worker::on(const core::Started&) {
   out_.emit(core::Connect{kCoordinator, options_.coordinator});
+  links_.connect_early(options_.early_servers, out_);
   out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kWorkerTick});
 }
 
@@ -90,8 +91,10 @@ void Worker::on(const core::PeerDown& down) {
 }
 
 // The next link may lead to another coordinator. Only a step that has begun may outlast that.
+// It must not compute ahead, because the next coordinator would not know which weights it uses.
 void Worker::change_link(SessionEvent event) {
-  if (!stay_ || !session_.is_ready() || !stay_->steps.keep_begun()) abandon();
+  if (!stay_ || !session_.is_ready() || stay_->ahead.is_open() || !stay_->steps.keep_begun())
+    abandon();
   session_.apply(event);
 }
 
@@ -128,7 +131,8 @@ void Worker::send_join() {
                            .cached = cached_.marker(),
                            .has_script_state = trainer.has_script_state,
                            .partitions = trainer.partitions,
-                           .reached = reached_});
+                           .reached = reached_,
+                           .fingerprint = options_.own_weights.fingerprint});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {
@@ -144,7 +148,8 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
   script_.take(welcome);
   // The worker obeys even if it is ready, because the worker that was asked before may have died.
   if (welcome.initialise) {
-    stay_->shards.initialise(options_.state_vectors, options_.state_scalars);
+    stay_->shards.initialise(options_.state_vectors, options_.state_scalars,
+                             options_.own_weights.fingerprint);
   }
   say_ready_if_prepared();
 }
@@ -166,11 +171,14 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
   links_.connect(welcome.shards, out_);
   script_.use_servers(welcome.shards);
   tables_.use_servers(welcome.shards);
+  AheadSteps ahead(encoding);
   stay_.emplace(
       Stay{welcome.incarnation, std::move(encoding), std::move(*encoder),
            StepRunner(welcome.incarnation),
            ShardClient(out_, links_, welcome.incarnation, welcome.shards, options_.trainer.tensors),
-           PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
+           PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards,
+                       options_.own_weights.values),
+           std::move(ahead)});
   return {};
 }
 
@@ -202,7 +210,7 @@ void Worker::from_coordinator(const protocol::Expelled& expelled) {
 
 void Worker::from_coordinator(const protocol::Lease& lease) {
   if (!is_current(lease.incarnation)) return;
-  stay_->steps.take(lease);
+  if (!stay_->steps.take(lease)) stop_computing(stay_->ahead.step());
   backoff_.reset(out_.now());
   compute_next();
 }
@@ -216,6 +224,7 @@ void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
   if (stay_->shards.has_parameters(server) || !tables_.take(server, head, rows)) return;
   if (head.step != stay_->steps.next_step() || !stay_->shards.take(server, head, weights)) return;
   stay_->pulls.keep_exact(server, head.format, dense);
+  stay_->pulled_at = out_.real_time();
   backoff_.reset(out_.now());
   compute_next();
   leave_if_drained();
@@ -229,20 +238,51 @@ void Worker::compute_next() {
     slot_.begin_task();
     return out_.emit(std::move(*more));
   }
-  if (leaving_ || !stay_->shards.has_parameters()) return;
+  if (stay_->ahead.is_open()) return compute_ahead();
+  if (leaving_ || stay_->ahead.is_encoding() || !stay_->shards.has_parameters()) return;
   std::optional<core::Compute> compute = stay_->steps.begin();
   if (!compute) return;
   if (const Status ok = follow_code(); !ok) return fail(ExitCode::Bug, to_string(ok.error()));
-  reached_ = std::max(reached_, compute->begin + compute->count);
   compute->encoder = stay_->encoder;
   compute->gradients = stay_->gradients = stay_->encoder->gradients(compute->count, compute->batch);
   compute->share = stay_->encoder->share();
-  stay_->shards.move_parameters_to(*compute);
-  compute->exact_parameters = stay_->pulls.take_exact();
-  compute->tables = tables_.advance();
-  if (options_.caches_model) cached_.note(*compute);
-  slot_.begin_batch(*compute, out_.real_time());
-  out_.emit(std::move(*compute));
+  take_weights(*compute);
+  const std::optional<protocol::Lookahead>& terms = stay_->steps.lookahead();
+  begin_pass(terms ? stay_->ahead.open(std::move(*compute), *terms) : std::move(*compute));
+}
+
+// The open step has finished a pass, or waits for its release.
+void Worker::compute_ahead() {
+  AheadSteps& ahead = stay_->ahead;
+  StepRunner& steps = stay_->steps;
+  const bool goes_on =
+      !leaving_ && !is_promoted_;  // A main script may save the weights of any pass.
+  if (!ahead.is_released() && !ahead.is_encoding() && stay_->shards.has_parameters() &&
+      steps.release()) {
+    core::Compute weights;
+    take_weights(weights);
+    ahead.release(std::move(weights), steps.lookahead());
+  }
+  if (ahead.is_released()) {
+    out_.emit(ahead.close({options_.id, stay_->incarnation, ahead.step()}, stay_->encoder,
+                          goes_on && steps.can_begin_early()));
+  }
+  if (!goes_on || !ahead.may_compute()) return;
+  if (const protocol::Range samples = steps.begin_pass(); samples.count > 0)
+    begin_pass(ahead.pass(samples, steps.batch()));
+}
+
+void Worker::take_weights(core::Compute& compute) {
+  stay_->shards.move_parameters_to(compute);
+  compute.exact_parameters = stay_->pulls.take_exact();
+  compute.tables = tables_.advance();
+  if (options_.caches_model) cached_.note(compute);
+}
+
+void Worker::begin_pass(core::Compute compute) {
+  reached_ = std::max(reached_, compute.begin + compute.count);
+  slot_.begin_batch(compute, out_.real_time());
+  out_.emit(std::move(compute));
 }
 
 // On partitioned data, the step that has just begun may be the first one of new groups.
@@ -270,18 +310,34 @@ void Worker::on(const core::GradientComputed& computed) {
 void Worker::finish_batch() {
   std::optional<core::GradientComputed> finished = slot_.release(out_.real_time());
   if (!finished) return;
-  core::GradientComputed& computed = *finished;
+  if (stay_->ahead.is_open()) {
+    stay_->ahead.add(std::move(*finished));
+    backoff_.reset(out_.now());
+    return compute_next();
+  }
+  push(std::move(*finished), {stay_->steps.last_count(), stay_->gradients});
+}
+
+void Worker::on(const core::Encoded& encoded) {
+  if (!is_current(encoded.push.incarnation)) return;
+  const core::GradientComputed& computed = encoded.computed;
+  if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
+  push(computed, stay_->ahead.take_closed());
+}
+
+void Worker::push(core::GradientComputed computed, const AheadSteps::Closed& step) {
   const bool has_failed = !computed.problem.empty();
   backoff_.reset(out_.now());
   while (stay_->sent_findings < computed.findings.size())
     out_.send(kCoordinator, computed.findings[stay_->sent_findings++]);
-  const std::uint64_t used = stay_->steps.last_count();
   stay_->shards.push({.push = {options_.id, stay_->incarnation, computed.step},
                       .samples = computed.samples,
                       .hyperparameters = std::move(computed.hyperparameters),
-                      .failed = used - std::min(used, computed.samples),
+                      .failed = step.samples - std::min(step.samples, computed.samples),
                       .norm = computed.norm,
-                      .reduction = computed.reduction},
+                      .reduction = computed.reduction,
+                      .earlier_weights = step.earlier_weights,
+                      .begins_next = step.begins_next},
                      std::move(computed.parts));
   if (has_failed) {
     out_.log(core::Level::Warning,
@@ -294,8 +350,11 @@ void Worker::finish_batch() {
         .loss = computed.loss.value_or(computed.failed_loss),
         .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
         .problem = std::move(computed.problem),
-        .gradients = stay_->gradients,
+        .gradients = step.passes,
         .pull = stay_->pull_timer.take()};
+    if (step.earlier_weights)
+      progress.released_nanoseconds =
+          static_cast<std::uint64_t>((out_.real_time() - stay_->pulled_at).count());
     stay_->shards.report_traffic(progress);
     stay_->pulls.report_traffic(progress);
     out_.send(kCoordinator, std::move(progress));
@@ -315,12 +374,19 @@ void Worker::from_coordinator(const protocol::Dropped& dropped) {
   out_.log(core::Level::Debug, cat("cancelled: step ", dropped.push.step));
   const StepRunner::Cancelled cancelled = stay_->steps.cancel(dropped.push.step);
   if (cancelled == StepRunner::Cancelled::NextStep) stay_->shards.forget_parameters();
-  if (cancelled == StepRunner::Cancelled::LastStep) {
-    if (slot_.is_busy()) out_.emit(core::Cancel{dropped.push.step});
-    slot_.disown();
+  if (cancelled != StepRunner::Cancelled::Nothing && stay_->ahead.is_open()) {
+    stop_computing(stay_->ahead.step());
+  } else if (cancelled == StepRunner::Cancelled::LastStep) {
+    stop_computing(dropped.push.step);
   }
   backoff_.reset(out_.now());
   ask_for_samples();
+}
+
+void Worker::stop_computing(Step step) {
+  if (slot_.is_busy()) out_.emit(core::Cancel{step});
+  slot_.disown();
+  stay_->ahead.discard();
 }
 
 // ---- what servers say of a push ----
@@ -489,7 +555,8 @@ void Worker::on(const core::StopRequested& request) {
 void Worker::leave_if_drained() {
   if (!leaving_ || (leaving_->stop.saves_cache && collector_.is_open())) return;
   if (!leaving_->stop.drains) return leave(false);
-  const bool works = stay_ && (slot_.has_work() || stay_->shards.holds_push());
+  const bool works = stay_ && (slot_.has_work() || stay_->shards.holds_push() ||
+                               stay_->ahead.is_open() || stay_->ahead.is_encoding());
   if (works && session_.is_linked() && out_.now() - leaving_->since <= kDrainDeadline) return;
   leave(!works);
 }

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "paceline/base/bytes.h"
+#include "paceline/parameter_server/ahead/ahead_steps.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/parameter_server/quantization/pull_decoder.h"
 #include "paceline/parameter_server/tables/table_cache.h"
@@ -26,6 +27,12 @@
 // It knows no policy: a worker that must wait simply gets no parameters.
 namespace paceline::parameter_server {
 
+// The trainer's initial parameters. Hosts that use one seed have the same ones.
+struct OwnWeights {
+  Payload values = {};
+  std::string fingerprint = {};  // See protocol::Join.
+};
+
 struct WorkerOptions {
   WorkerId id;
   std::string coordinator;       // its address
@@ -34,6 +41,9 @@ struct WorkerOptions {
   // Number of vectors, and the scalars, with which the servers' optimizer begins (OptimizerStart).
   std::size_t state_vectors = 0;
   std::vector<float> state_scalars = {};
+  OwnWeights own_weights = {};  // May be empty.
+  // Servers to which it connects while it joins. A link to another host takes four round trips.
+  std::uint32_t early_servers = 0;
   bool caches_model = false;  // It keeps the newest weights in a CachedModel.
   const CodeLibrary* codes =
       nullptr;            // Must outlive the worker. Null: a run with a code is refused.
@@ -45,10 +55,10 @@ struct WorkerOptions {
   Duration give_up = std::chrono::seconds(60);
 };
 
-// Computes gradients and pushes them. It connects four parts: Session knows where it stands
+// Computes gradients and pushes them. It connects five parts: Session knows where it stands
 // with the coordinator, StepRunner what to compute, ComputeSlot what the compute thread is doing,
-// and ShardClient what the servers have. Each tick repeats what is unanswered, so any message may
-// be lost.
+// ShardClient what the servers have, and AheadSteps what is computed before its release. Each tick
+// repeats what is unanswered, so any message may be lost.
 //
 // Without its coordinator the worker finishes the step that it has begun, and begins no other. The
 // next Welcome says whether that step counts.
@@ -77,7 +87,9 @@ class Worker {
     StepRunner steps;
     ShardClient shards;
     PullDecoder pulls;
+    AheadSteps ahead;
     PullTimer pull_timer = {};
+    Time pulled_at{};  // Real time at which the last parameters came.
     std::size_t sent_findings = 0;
     std::uint32_t gradients = 1;  // Of the step that began last.
   };
@@ -92,10 +104,12 @@ class Worker {
   void on(const core::PeerDown& down);
   void on(const core::TimerFired& fired);
   void on(const core::GradientComputed& computed);
+  void on(const core::Encoded& encoded);
   void on(const core::MoreComputed& computed);
   void on(const core::FromScript& said);
   void on(const core::StopRequested& stop);
   void on(const core::SaveNow&);
+  void on(const core::MainChanged& changed) { is_promoted_ = changed.is_main; }
   void on(const core::Resumed& resumed) { out_.take(resumed); }
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
@@ -131,8 +145,13 @@ class Worker {
   }
 
   void compute_next();
+  void compute_ahead();
+  void take_weights(core::Compute& compute);
+  void begin_pass(core::Compute compute);
   Status follow_code();
   void finish_batch();
+  void push(core::GradientComputed computed, const AheadSteps::Closed& step);
+  void stop_computing(Step step);
   std::optional<Step> awaited_step() const;
   void tick();
   void step_aside_if_cut_off();
@@ -152,6 +171,7 @@ class Worker {
   ServerLinks links_;
   std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
   std::uint64_t reached_ = 0;       // See protocol::Join::reached.
+  bool is_promoted_ = false;        // Its script has taken over as the main one.
   WorkerOptions options_;
   BufferPool& pool_;
   TableCache tables_{out_, options_.trainer.tensors};

@@ -139,6 +139,7 @@ void Cluster::perform(Pid pid, const core::Input& input) {
                         std::holds_alternative<core::TimerFired>(input) ||
                         std::holds_alternative<core::GradientComputed>(input) ||
                         std::holds_alternative<core::MoreComputed>(input) ||
+                        std::holds_alternative<core::Encoded>(input) ||
                         std::holds_alternative<core::Measured>(input);
   if (is_event) ++result_.events;
   if (std::holds_alternative<core::TimerFired>(input)) give_up_if_stuck();
@@ -180,6 +181,11 @@ void Cluster::on_output(Pid pid, core::Output& output) {
     carry_out(pid, *compute);
   } else if (const auto* more = std::get_if<core::ComputeMore>(&output)) {
     carry_out(pid, *more);
+  } else if (const auto* encode = std::get_if<core::Encode>(&output)) {
+    world_.plan(world_.now() + process_of(pid).thread.batch_takes / 16, [this, pid, job = *encode] {
+      core::Input input = job.run();
+      take_in(pid, input);
+    });
   } else if (const auto* decode = std::get_if<core::Decode>(&output)) {
     world_.plan(world_.now() + std::chrono::milliseconds(1), [this, pid, job = *decode] {
       job.run();

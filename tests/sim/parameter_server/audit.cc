@@ -170,6 +170,7 @@ void Audit::see_input(Pid pid, const core::Input& input) {
     }
     return;
   }
+  if (const auto* encoded = std::get_if<core::Encoded>(&input)) process.made = encoded->computed;
   const auto* down = std::get_if<core::PeerDown>(&input);
   if (down != nullptr && down->node == kCoordinator) {
     told(process, std::exchange(process.incarnation, 0));

@@ -10,6 +10,7 @@
 #include "tests/sim/checked_run.h"
 #include "tests/sim/parameter_server/audit.h"
 #include "tests/sim/parameter_server/clipping_trainer.h"
+#include "tests/sim/parameter_server/lookahead_checker.h"
 #include "tests/sim/parameter_server/main_loop_checker.h"
 #include "tests/sim/parameter_server/restore_checker.h"
 #include "tests/sim/parameter_server/sources.h"
@@ -281,7 +282,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
         "Started",          "Received", "PeerUp",      "PeerDown",        "TimerFired",
         "GradientComputed", "Measured", "ProcessDied", "StopRequested",   "MoreComputed",
         "FromScript",       "Saved",    "SaveNow",     "MachinesChanged", "LeaseRenewed",
-        "MainChanged",      "Resumed"};
+        "MainChanged",      "Resumed",  "Encoded"};
     static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
     if (const auto* received = std::get_if<core::Received>(&input)) {
       log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));
@@ -295,6 +296,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     fail(audit_.tables().see_output(pid, output));
     if (auto* send = std::get_if<core::Send>(&output)) {
       fail(audit_.see_send(pid, *send));
+      const auto* push = std::get_if<protocol::Push>(&send->message);
+      if (push != nullptr && !host_checker_.is_forked()) fail(lookahead_.see_push(*push));
       if (is_bad_now(pid) && test_.bad_worker->hits_payloads) overwrite_payload(*send);
       if (auto* pong = std::get_if<protocol::Pong>(&send->message); pong && process.hang) {
         const auto lasted = static_cast<std::uint64_t>((world_.now() - process.hung_since).count());
@@ -304,6 +307,10 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       restores_.see_compute(pid, *compute);
       if (host_checker_.has_lost_main() || host_checker_.is_forked()) main_loop_.see_new_main();
       fail(main_loop_.see_part(process.is_main, compute->begin));
+      const bool is_main_script = process.script != nullptr && process.is_main;
+      if (!host_checker_.is_forked())
+        fail(lookahead_.see_pass({process.node.index}, is_main_script, *compute));
+      result_.passes_ahead = lookahead_.passes_ahead();
       fail(audit_.tables().computes(pid, *compute));
       fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));
     } else if (const auto* record = std::get_if<core::Record>(&output)) {
@@ -358,7 +365,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     core::GradientComputed computed = Cluster::compute_gradient(pid);
     check_holdings(pid, scaled_.take_samples(), computed.error);
     fail(audit_.tables().computed(pid));
-    if (!computed.parts.empty()) process.made = computed;
+    const bool is_early = process.thread.job->heads.front().step != computed.step;
+    if (!computed.parts.empty() && !is_early) process.made = computed;
     return computed;
   }
 
@@ -394,7 +402,9 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   // Other scripts have ended, and cannot do the main script's last work any more.
   bool is_main_lost_too_late() const {
-    return host_checker_.has_lost_main() && result_.why == cluster::end_without_main_script().why &&
+    const bool lacks_script = result_.why == cluster::end_without_main_script().why ||
+                              result_.why.starts_with("no worker is left");
+    return host_checker_.has_lost_main() && lacks_script &&
            std::ranges::any_of(processes_, [](const TestProcess& process) {
              return process.script != nullptr && process.script->has_ended();
            });
@@ -435,6 +445,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   Audit audit_;
   RestoreChecker restores_{test_, topology_, hosts_, host_checker_};
   MainLoopChecker main_loop_{test_};
+  LookaheadChecker lookahead_{test_};
   std::optional<Pid> main_pid_;
   // A master that was cut off has ended the run alone. The other hosts go on without its
   // partitions, so the last coordinator does not belong to the run's exit code.

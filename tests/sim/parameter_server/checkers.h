@@ -52,6 +52,10 @@ class SyncChecker {
     std::optional<PushId> last;
     std::uint64_t superstep = 0;      // Superstep in which its step began.
     std::map<WorkerId, Step> missed;  // Updates since its step began, by the worker that pushed.
+    std::map<WorkerId, Step> since_release;  // The same since its last release.
+    bool is_ahead = false;  // Its step has begun on the weights of the release before.
+
+    bool is_running() const { return released || is_ahead; }
   };
 
   std::string check_event(const parameter_server::DecisionLine& line);
@@ -138,7 +142,8 @@ class UpdateChecker {
     bool is_told = false;    // The policy has heard of its push.
     Version applied_in = 0;  // version that the step made; 0: none
     bool is_pushed = false;
-    bool is_void = false;  // A rollback has undone this step.
+    bool is_early = false;  // Its gradient is from the weights of the step before.
+    bool is_void = false;   // A rollback has undone this step.
     bool is_dropped = false;
     std::optional<double> unquantized_norm = {};  // Set for a quantized push.
   };
@@ -225,9 +230,10 @@ class UpdateChecker {
   Calm calm_;
   std::unique_ptr<optim::Optimizer> adam_;
   Version version_ = 0;
-  std::uint64_t samples_ = 0;  // samples applied
-  std::uint64_t skipped_ = 0;  // samples skipped before the last decision
-  std::uint64_t pushes_ = 0;   // pushes applied
+  std::uint64_t samples_ = 0;    // samples applied
+  std::uint64_t skipped_ = 0;    // samples skipped before the last decision
+  std::uint64_t pushes_ = 0;     // pushes applied
+  std::uint64_t staleness_ = 0;  // Sum over these pushes.
   std::map<Version, std::vector<float>> versions_;
   ViewChecker views_;
   std::vector<Moment> moments_;  // By the decision's number.
@@ -244,6 +250,7 @@ class UpdateChecker {
   bool is_new_coordinator_ = false;     // The coordinator has decided nothing yet.
   bool had_takeover_ = false;
   bool is_recoded_ = false;
+  bool has_early_steps_ = false;
 };
 
 }  // namespace paceline::sim

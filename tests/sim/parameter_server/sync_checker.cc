@@ -62,7 +62,8 @@ std::string SyncChecker::check(const parameter_server::DecisionLine& line) {
     if (worker->second.released) return cat("invariant 1: worker ", id, " is released twice");
     worker->second.released = true;
     worker->second.superstep = superstep_;
-    worker->second.missed.clear();
+    worker->second.since_release.clear();
+    if (!worker->second.is_ahead) worker->second.missed.clear();
   }
   return {};
 }
@@ -172,6 +173,8 @@ std::string SyncChecker::check_event(const parameter_server::DecisionLine& line)
     if (!is_first && push <= newest->second) return cat("an old push: ", to_string(push));
     newest->second = push;
     worker->second.released = false;
+    worker->second.is_ahead = pushed->begins_next;
+    worker->second.missed = worker->second.since_release;
     worker->second.last = push;
     ++worker->second.clock;
     ++worker->second.pushes;
@@ -263,7 +266,11 @@ std::string SyncChecker::check_elastic(const parameter_server::DecisionLine& lin
     const bool is_stopped =
         !goes_on(decision, pushed->push.worker) || decision.reason.starts_with("barrier");
     if (is_stopped && !is_last) is_overdue_ = true;
-    if (is_last || is_overdue_) {
+    if (pushed->begins_next) {
+      if (is_stopped) return cat("worker ", pushed->push.worker, " computes across a barrier");
+      if (worker.quota > 0 && worker.pushes > worker.quota)
+        return cat("worker ", pushed->push.worker, " computes ahead beyond its quota");
+    } else if (is_last || is_overdue_) {
       if (!is_stopped) return cat(to_string(pushed->push), " is the last, and its worker goes on");
       buffer_.insert(pushed->push);
       worker.waiting = true;
@@ -299,7 +306,8 @@ std::string SyncChecker::take_plan(const std::vector<std::uint32_t>& plan) {
 
 void SyncChecker::note_update(WorkerId from) {
   for (auto& [id, worker] : workers_) {
-    if (worker.released) ++worker.missed[from];
+    if (worker.is_running()) ++worker.missed[from];
+    ++worker.since_release[from];
   }
 }
 
@@ -312,7 +320,7 @@ std::string SyncChecker::check_lead(const parameter_server::DecisionLine& line) 
     if (worker.released) continue;
     Step lead = 0;
     for (auto& [other_id, other] : workers_) {
-      if (other.released) lead = std::max(lead, other.missed[id]);
+      if (other.is_running()) lead = std::max(lead, other.missed[id]);
     }
     const bool is_released = goes_on(line.decision, id);
     if (lead > high_ && is_released) return cat("worker ", id, " goes on with a lead of ", lead);

@@ -189,7 +189,7 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
       cat("invariant 1: worker ", worker, " computes step ", compute.step, " without a lease");
   for (auto it = steps_.lower_bound(PushId{worker, 0, 0});
        it != steps_.end() && it->first.worker == worker; ++it) {
-    if (it->first.step != compute.step) continue;
+    if (it->first.step != compute.heads.front().step) continue;  // The step of its weights.
     if (code_ && it->second.superstep != protocol::Range{compute.begin, compute.count}) continue;
     if (!code_) {
       const auto& all = streams_[{worker, it->first.incarnation}].positions;
@@ -246,6 +246,8 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
   step.samples = message.samples;
   step.taken = message.samples + message.failed;
   step.is_pushed = true;
+  step.is_early = message.earlier_weights.has_value();
+  has_early_steps_ = has_early_steps_ || step.is_early;
   if (!code_ && !step.first && !step.is_dropped) {
     Stream& stream = streams_[{push.worker, push.incarnation}];
     step.first = stream.pushed;
@@ -491,7 +493,11 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
       return cat("invariant 2: applied ", step.is_dropped ? "after it was dropped" : "twice", ": ",
                  to_string(push));
     }
-    if (is_round() && step.version != version_)
+    const Version used = step.is_early
+                             ? steps_.at({push.worker, push.incarnation, push.step - 1}).version
+                             : step.version;
+    staleness_ += version_ - used;
+    if (is_round() && used != version_)
       return cat("invariant 23: ", to_string(push), " is stale, and the run is synchronous");
     step.applied_in = version_ + 1;
     ++pushes_;
@@ -552,7 +558,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
-  if (is_own_step) share = std::min<double>(ratio(update.weight, unit()), 2 * share);
+  if (is_own_step) share = std::min({double{ratio(update.weight, unit())}, 2 * share, 1.0});
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("invariant 2: a share of ", share, " is backdated as ", backdating.share);
   if (unit() > 1 && !is_own_step) return check_part(update);
@@ -583,7 +589,10 @@ bool UpdateChecker::has_rate(const protocol::Update& update, double usual) const
   const std::uint64_t last = scenario_.script ? scenario_.script->max_steps * unit() : 0;
   if (last > done) left = std::min(left, last - done);
   const double min_rate = usual * std::min(1.0, static_cast<double>(ratio(20 * left, span)));
-  return is_near(rate, std::clamp(rate, min_rate, usual));
+  // Adam is damped once a worker has computed ahead.
+  const double damping =
+      adam_ && has_early_steps_ ? std::min(2.5 / update.backdating->behind, 1.0) : 1;
+  return is_near(rate, std::clamp(rate, damping * min_rate, usual));
 }
 
 // Under bsp, each update is the script's next batch, whoever comes and goes.
@@ -852,7 +861,14 @@ std::string UpdateChecker::at_end(const core::RunStats& stats,
     return "invariant 6: the samples are miscounted";
   }
   std::uint64_t stale = 0;
-  for (const auto& [staleness, count] : stats.pushes.staleness) stale += count;
+  std::uint64_t reported = 0;
+  for (const auto& [staleness, count] : stats.pushes.staleness) {
+    stale += count;
+    reported += staleness * count;
+  }
+  if (!had_takeover_ && reported != staleness_)
+    return cat("invariant 1: the staleness sums to ", staleness_, ", and the run reports ",
+               reported);
   const bool is_counted = had_takeover_ || (stats.pushes.applied == pushes_ && stale == pushes_);
   if (!is_counted) return "invariant 6: the pushes are miscounted";
   if (scenario_.script) return check_script_end(stats);

@@ -301,6 +301,7 @@ Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) 
   worker.has_script_state = join.has_script_state;
   worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
   worker.reached = join.reached;
+  worker.fingerprint = join.fingerprint;
   return {JoinStatus::Admitted, worker.incarnation};
 }
 

@@ -119,6 +119,9 @@ class Roster {
   bool has_ended(WorkerId worker) const { return workers_[worker.value].is_dead; }
   std::vector<WorkerId> ready_workers() const;
   std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
+  const std::string& fingerprint(WorkerId worker) const {
+    return workers_[worker.value].fingerprint;
+  }
   std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
   // The end of the last samples that the worker has pushed, or had begun when it joined.
   std::uint64_t reached(WorkerId worker) const { return workers_[worker.value].reached; }
@@ -169,6 +172,7 @@ class Roster {
     std::uint64_t process_id = 0;
     std::uint64_t attempt = 0;  // The Join::attempt that began this incarnation.
     std::uint64_t reads_ahead = 0;
+    std::string fingerprint = {};
     std::uint64_t reached = 0;
     Time heard{};
     std::vector<std::uint64_t> replaced = {};  // The last processes that lost this slot.

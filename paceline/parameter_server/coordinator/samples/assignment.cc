@@ -212,9 +212,12 @@ class StepsOnDemand : public PartsOnDemand {
     const PendingPush& push = pushes.front();
     Weights weights = PartsOnDemand::weigh(pushes);
     weights.share = ratio(count_of(push.trained), push.first.planned);
-    const double batches = ratio(push.first.planned, step_size());
-    weights.steps = std::clamp(batches, 1.0, kMaxStepsInFlight);
+    weights.steps = steps_in(push.first.planned);
     return weights;
+  }
+
+  double steps_in(std::uint64_t planned) const override {
+    return std::clamp(ratio(planned, step_size()), 1.0, kMaxStepsInFlight);
   }
 
  private:

@@ -64,6 +64,8 @@ class Assignment {
   virtual std::uint32_t batches() const { return 1; }  // In a step. A code has several.
   // Returns the share of a batch's samples that each gradient of the worker covers.
   virtual double share_of(WorkerId) const { return 1; }
+  // Returns the optimizer steps for which a superstep of that planned size stands.
+  virtual double steps_in(std::uint64_t /*planned*/) const { return 1; }
   // Whether a worker with this protocol::Join::reads_ahead has enough samples.
   virtual bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const {
     return samples.size() > reads_ahead;

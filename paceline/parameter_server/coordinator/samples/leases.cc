@@ -1,5 +1,6 @@
 #include "paceline/parameter_server/coordinator/samples/leases.h"
 
+#include <algorithm>
 #include <utility>
 
 namespace paceline::parameter_server {
@@ -22,7 +23,8 @@ protocol::Lease Leases::message_for(WorkerId id) const {
           .samples = worker.samples.stream(),
           .more = assignment_.has_more_for(id),
           .coding = is_recoded_ && !worker.knows_code ? std::optional(strategy_.group()->coding())
-                                                      : std::nullopt};
+                                                      : std::nullopt,
+          .lookahead = worker.lookahead};
 }
 
 void Leases::recode() {
@@ -33,7 +35,10 @@ void Leases::recode() {
 // One sample is enough for a step.
 bool Leases::supply(WorkerId id) {
   LeasedSamples& samples = (*this)[id].samples;
-  while (!assignment_.is_supplied(samples, roster_.reads_ahead(id))) {
+  // The parts of a divided batch count as one each. Otherwise, reading ahead counts samples.
+  const std::uint64_t pass = roster_.split().is_split() ? 1 : assignment_.step_size();
+  const std::uint64_t ahead = roster_.reads_ahead(id) + pass * (*this)[id].passes_ahead;
+  while (!assignment_.is_supplied(samples, ahead)) {
     const std::optional<Batch> batch = assignment_.lease(id);
     if (!batch) break;
     samples.append(*batch, assignment_.step_size());
@@ -46,10 +51,16 @@ bool Leases::has_step_for(WorkerId id) const {
          ((*this)[id].samples.size() > 0 || assignment_.has_more_for(id));
 }
 
+bool Leases::has_begun_steps() const {
+  return std::ranges::any_of(workers_, [](const WorkerLease& each) { return !!each.begun; });
+}
+
 void Leases::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerLease& worker = (*this)[push.id.worker];
   ++worker.next_step;
   worker.knows_code = true;
+  worker.begun.reset();
+  if (held.begins_next && worker.lookahead) worker.begun = push.released;
   push.norm = held.norm;
   push.reduction = held.reduction;
   push.trained = worker.samples.take(held.samples);
@@ -63,6 +74,7 @@ bool Leases::take_back(WorkerId id) {
   LeasedSamples& samples = (*this)[id].samples;
   const std::vector<Batch> batches = samples.take(samples.size());
   assignment_.give_back(batches);
+  (*this)[id].begun.reset();
   return !batches.empty();
 }
 

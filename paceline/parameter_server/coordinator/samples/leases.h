@@ -33,6 +33,7 @@ class Leases {
   bool supply(WorkerId worker);
   // Whether the worker would get a step if it were released now.
   bool has_step_for(WorkerId worker) const;
+  bool has_begun_steps() const;  // Whether some worker has begun a step before its release.
   // Moves the samples that a complete push names from its worker's stream into the push.
   void take_pushed(PendingPush& push, const protocol::Held& held);
   // Returns the worker's samples to the ledger. False: it had none.

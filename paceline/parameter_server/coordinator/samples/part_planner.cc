@@ -115,7 +115,8 @@ std::optional<protocol::Range> PartPlanner::next_ahead(WorkerId helper, const Te
       std::min(end_batch(), main_batch() + kMaxLead + parts_.roster.reads_ahead(helper) + 1);
   const double share = share_for(helper, team);
   const double step = seconds_for(helper, rounded(share, team), team);
-  const double done = last_of(finish_times(helper, team, {})) + step;
+  const double done =
+      std::max(last_of(finish_times(helper, team, {})), delay_of(helper, team)) + step;
   // Each script needs a part of each epoch, because it learns only then that the last one is over.
   const bool is_first = state.epoch_end != parts_.ledger.samples();
   const std::uint64_t first = std::min(state.next_batch, is_first ? limit - 1 : limit);
@@ -210,6 +211,12 @@ double PartPlanner::seconds_for(WorkerId worker, std::uint64_t count, const Team
                                        static_cast<double>(positions()));
 }
 
+// Returns the seconds by which the pushes of a worker that computes ahead lag behind its passes.
+double PartPlanner::delay_of(WorkerId worker, const Team& team) const {
+  const Pace& pace = team.paces.at(worker);
+  return pace.delay + (parts_.leases[worker].begun ? 0 : pace.hidden_exchange);
+}
+
 // Returns the seconds until the worker has pushed its part of each batch. A part that it has not
 // begun waits for the time in `earliest`.
 std::map<std::uint64_t, double> PartPlanner::finish_times(
@@ -218,12 +225,14 @@ std::map<std::uint64_t, double> PartPlanner::finish_times(
   const WorkerLease& lease = parts_.leases[worker];
   const bool computes = parts_.slots[worker] == SlotState::Computing;
   double spent = computes ? parts_.costs.seconds_since(lease.push(worker), parts_.out.now()) : 0;
-  double time = 0;
+  double time = delay_of(worker, team);
+  if (time > 0) time -= std::exchange(spent, 0);  // Its step may have several parts.
   for (const Batch& part : lease.samples.batches()) {
     const std::uint64_t batch = part.begin / positions();
-    if (spent == 0 && earliest.contains(batch)) time = std::max(time, earliest.at(batch));
+    const bool has_begun = computes && times.empty();
+    if (!has_begun && earliest.contains(batch)) time = std::max(time, earliest.at(batch));
     time += std::max(seconds_for(worker, part.count, team) - std::exchange(spent, 0), 0.0);
-    times[batch] = time;
+    times[batch] = std::max(time, 0.0);
   }
   return times;
 }

@@ -83,6 +83,7 @@ class PartPlanner {
   bool will_reach(WorkerId helper, std::uint64_t batch) const;
   std::uint64_t rounded(double share, const Team& team) const;
   double seconds_for(WorkerId worker, std::uint64_t count, const Team& team) const;
+  double delay_of(WorkerId worker, const Team& team) const;
   std::map<std::uint64_t, double> finish_times(
       WorkerId worker, const Team& team, const std::map<std::uint64_t, double>& earliest) const;
 

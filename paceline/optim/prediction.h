@@ -1,0 +1,57 @@
+#pragma once
+
+#include <span>
+#include <vector>
+
+#include "paceline/optim/shard_optimizer.h"
+
+// A worker that computes ahead has gradients which its weights lack. Its next gradient would repeat
+// their correction, and so would those of all other workers. So it first moves its copy of the
+// weights by a part of what the run will probably do meanwhile (ADR 38).
+//
+// A gradient moves the copy as far as it will move the model in its own update, as if all workers
+// had found the same one. The servers' momentum is unknown here, and so plays no part. Under Adam,
+// the second moment comes from the worker's own gradients.
+namespace paceline::optim {
+
+// Whether a worker's own gradients are enough to predict this rule. Adagrad's steps depend on the
+// whole past of the run.
+bool is_predictable(const OptimizerConfig& config);
+
+// Predicts one shard. It keeps 4 bytes for each parameter under SGD, and 12 under Adam.
+class Prediction {
+ public:
+  // The other workers' gradients differ from the worker's own, so it trusts only this fraction.
+  static constexpr double kTrust = 0.5;
+
+  // Says how the servers will apply a gradient.
+  struct Update {
+    double lr = 0;           // The learning rate of a whole step.
+    double share = 1;        // The gradient's samples over those of a step.
+    double behind = 0;       // See Backdating.
+    double speed_share = 1;  // The worker's speed over the sum of all speeds.
+    Clipping clipping = {};
+  };
+
+  // The arguments are those of ShardOptimizer::make().
+  static Result<Prediction> make(std::span<const OptimizerConfig> configs, std::size_t size,
+                                 std::span<const ShardPart> parts);
+
+  // In the next three calls, `weights` is the same copy, which nobody else changes.
+  // The pulled weights lack no gradient.
+  void reset(std::span<float> weights, std::span<const float> pulled);
+  // The pulled weights lack only the gradients since the last reset() or rebase().
+  void rebase(std::span<float> weights, std::span<const float> pulled);
+  // `groups` has an entry for each parameter group.
+  void add(std::span<float> weights, std::span<const float> gradient, const Update& update,
+           std::span<const Hyperparameters> groups);
+
+ private:
+  Prediction(ShardOptimizer optimizer, std::size_t size)
+      : optimizer_(std::move(optimizer)), start_(size) {}
+
+  ShardOptimizer optimizer_;  // Has neither momentum nor weight decay.
+  std::vector<float> start_;  // The copy after the last reset() or rebase().
+};
+
+}  // namespace paceline::optim
