@@ -1,9 +1,9 @@
-"""Times one job on one machine, under DDP and under Paceline, on several emulated clusters.
+"""Times one job on one machine, under the rivals and under Paceline, on several emulated clusters.
 
     python bench/fleet                          discards the saved results, and runs each cell once
     python bench/fleet --resume                 makes only the runs that are missing or have failed
     python bench/fleet --resume --rounds 3      adds runs until each cell has three
-    python bench/fleet --chart --rounds 3       measures the README's chart again, and its one-machine runs once
+    python bench/fleet --chart --rounds 3       gives the chart's bars three runs, which are new for Paceline
     python bench/fleet --only fault             measures one row again, except for cells that other rows share
     python bench/fleet --match paceline         measures only the cells whose command contains "paceline" again
     python bench/fleet --publish                only writes the tables and the chart
@@ -25,7 +25,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import overview
 from measure import measure
 from results import Results
-from rows import CHART_CELLS, ROWS, Cell, cells_of
+from rows import CHART, ROWS, Cell, cells_of
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -43,7 +43,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def chosen_cells(args: argparse.Namespace) -> list[Cell]:
-    cells = CHART_CELLS if args.chart else cells_of([ROWS[name] for name in args.only or ROWS])
+    cells = Results.load().chart_cells() if args.chart else cells_of([ROWS[name] for name in args.only or ROWS])
     chosen = [cell for cell in cells if not args.match or any(text in cell.command for text in args.match)]
     if not chosen:
         sys.exit(f"--match selects no cell. The commands are: {', '.join(sorted({cell.command for cell in cells}))}")
@@ -57,8 +57,8 @@ def results_to_keep(args: argparse.Namespace) -> Results:
         return Results({})
     outdated = set(chosen_cells(args))
     if args.chart:
-        # One machine runs no code of Paceline, and the pacing fixes its time. So measure_rounds() runs it once.
-        outdated |= {cell.alone() for cell in outdated}
+        # The rivals and one machine run no code of Paceline. Their runs stay, because they decide which rival is best.
+        outdated &= {cell for panel in CHART for cell in panel.methods.values()}
     elif args.only:
         outdated -= set(cells_of([row for name, row in ROWS.items() if name not in args.only]))
     results = Results.load()
@@ -77,8 +77,7 @@ def measure_rounds(cells: list[Cell], rounds: int, results: Results) -> None:
                 tried.add(cell)
                 entry = measure(cell, seed) | {"seed": seed}
                 print(json.dumps(entry), flush=True)
-                results.runs.setdefault(cell.key, []).append(entry)
-                results.save()
+                results.add(cell, entry)
 
     for number in range(1, rounds + 1):
         # Every second round goes backwards, so that a drift in the machine's speed favours no cell.

@@ -9,7 +9,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 from results import Results
-from rows import CHART, CHART_CELLS, Panel, family_of
+from rows import CHART, Panel, family_of
 
 BAR_HEIGHT = 0.72
 LABEL_ROOM = 1.22  # Length of the axis, relative to the longest bar.
@@ -17,13 +17,15 @@ LABEL_ROOM = 1.22  # Length of the axis, relative to the longest bar.
 
 def colours_of(theme: str) -> dict[str, str]:
     _, _, grey, blue = live.THEMES[theme]
-    return {"Paceline": blue, "DDP": "#d4802a", "baseline policy": grey}
+    return {"Paceline": blue, "rival": "#d4802a", "baseline policy": grey}
 
 
 def draw(results: Results, theme: str, path: pathlib.Path) -> None:
     text = live.THEMES[theme][0]
-    longest = max((results.time_ratio(cell) for cell in CHART_CELLS if not results.missing_for(cell)), default=1)
-    heights = [max(len(panel.bars) for panel in CHART[first : first + 2]) for first in range(0, len(CHART), 2)]
+    measured = [cell for cell in results.chart_cells() if not results.missing_for(cell)]
+    longest = max(map(results.time_ratio, measured), default=1)
+    sizes = [len(results.bars_of(panel)) for panel in CHART]
+    heights = [max(sizes[first : first + 2]) for first in range(0, len(CHART), 2)]
     with matplotlib.rc_context({"text.color": text, "ytick.color": text, "svg.hashsalt": "paceline", "font.size": 10}):
         figure = Figure(figsize=(9.5, 1.4 * len(heights) + 0.25 * sum(heights)), layout="constrained")
         figure.get_layout_engine().set(h_pad=0.12)
@@ -43,7 +45,8 @@ def draw(results: Results, theme: str, path: pathlib.Path) -> None:
 
 
 def draw_panel(axes: Axes, panel: Panel, results: Results, theme: str) -> None:
-    for position, (name, cell) in enumerate(panel.bars.items()):
+    bars = results.bars_of(panel)
+    for position, (name, cell) in enumerate(bars.items()):
         end = 1  # A label stays to the right of the line of one machine.
         if not results.missing_for(cell):
             colour = colours_of(theme)[family_of(name)]
@@ -51,10 +54,10 @@ def draw_panel(axes: Axes, panel: Panel, results: Results, theme: str) -> None:
             axes.barh(position, results.time_ratio(cell), BAR_HEIGHT, fill=False, edgecolor=colour)
             end = max(end, results.time_ratio(cell))
         axes.annotate(results.speedup_text(cell), (end, position), (5, 0), textcoords="offset points", va="center")
-    axes.vlines(1, -0.5, len(panel.bars) - 0.5, color=live.THEMES[theme][0], linestyle=":")
+    axes.vlines(1, -0.5, len(bars) - 0.5, color=live.THEMES[theme][0], linestyle=":")
     axes.set_title(panel.title, loc="left", pad=20, size=11, weight="bold")
     grey = live.THEMES[theme][2]
     axes.annotate(panel.row.title, (0, 1), (0, 6), "axes fraction", "offset points", color=grey, size=9.5)
-    axes.set_yticks(range(len(panel.bars)), panel.bars)
+    axes.set_yticks(range(len(bars)), bars)
     axes.spines[:].set_visible(False)
     axes.tick_params(length=0)

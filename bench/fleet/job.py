@@ -12,6 +12,8 @@ import pathlib
 import time
 from pydoc_data.topics import topics
 
+import rival_settings
+import rivals
 import torch
 from device import PacedDevice
 from rows import BATCH, Cell
@@ -106,6 +108,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--shares", type=int, nargs="+", help="each rank's samples of a batch (default: equal shares)")
     parser.add_argument("--power-sgd-rank", type=int, help="DDP compresses its gradients to this rank")
     parser.add_argument("--fp16", action="store_true", help="DDP sends 16-bit gradients")
+    rivals.add_options(parser)
     host = argparse.Namespace(
         folder=pathlib.Path(os.environ["BENCH_FOLDER"]),
         host=int(os.environ["BENCH_HOST"]),
@@ -124,14 +127,15 @@ def main() -> None:
     model = network = Transformer(cell.width, cell.context, cell.layers)
     optimizer = torch.optim.AdamW(model.parameters())
     scheduler = torch.optim.lr_scheduler.OneCycleLR(
-        optimizer, cell.lr, cell.steps, pct_start=0.1, cycle_momentum=False
+        optimizer, args.lr or cell.lr, cell.steps, pct_start=0.1, cycle_momentum=False
     )
 
     saved = {"model": network, "optimizer": optimizer, "scheduler": scheduler}
     checkpoint = args.folder / "checkpoint.pt"
     uses_ddp = cell.tool in ("ddp", "torchrun")
+    uses_local_steps = cell.tool in rival_settings.NAMES
     rank, world_size = 0, 1
-    if uses_ddp:
+    if uses_ddp or uses_local_steps:
         distributed.init_process_group("gloo", timeout=TORCHRUN_TIMEOUT if cell.tool == "torchrun" else None)
         rank, world_size = distributed.get_rank(), distributed.get_world_size()
     if checkpoint.exists():
@@ -143,6 +147,8 @@ def main() -> None:
     weight = shares[rank] * world_size / BATCH  # DDP's mean gives each rank the same weight, whatever its share.
     if cell.tool == "paceline run":
         import paceline
+    if uses_local_steps:
+        _rival = rivals.attach(cell.tool, network, optimizer, args)
 
     start = wait_for_start(args)
     device = PacedDevice(cell, args.host, start)
@@ -169,7 +175,7 @@ def main() -> None:
         if cell.tool == "torchrun":
             result |= {"resumed_at_step": first_step, "hosts_at_end": world_size}
         (args.folder / "result.json").write_text(json.dumps(result))
-    if uses_ddp:
+    if uses_ddp or uses_local_steps:
         distributed.barrier()
         os._exit(0)  # Destroying Gloo's process group sometimes hangs.
 

@@ -7,13 +7,14 @@ import chart
 import live
 import tune
 from results import Results
-from rows import CHART_CELLS, LOCKSTEP, ROWS, Cell, Row
+from rival_settings import SEARCHES, Search, Setting, Trial
+from rows import LOCKSTEP, ROWS, Cell, Row
 
 PAGE = "docs/explanation/speedup.md"
 NO_RESULTS = "The benchmark has not run yet."
 PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
-  <img src="docs/pictures/fleet-light.svg" alt="Speed-ups of Paceline and DDP over one machine">
+  <img src="docs/pictures/fleet-light.svg" alt="Speed-ups of Paceline and its best rivals over one machine">
 </picture>"""
 # A table has these columns only if a run of its row has the field.
 OPTIONAL_COLUMNS = {
@@ -42,6 +43,7 @@ def sections(results: Results) -> list[tuple[str, str, str]]:
         (PAGE, "fleet summary", summary(results) if results.runs else NO_RESULTS),
         (PAGE, "fleet table", tables(results) if results.runs else NO_RESULTS),
         (PAGE, "tuning table", tuning_table()),
+        (PAGE, "rival tuning table", rival_tuning_table()),
     ]
 
 
@@ -52,47 +54,49 @@ def runs_of(cells: list[Cell], results: Results) -> str:
     return "one run" if counts[0] == 1 else f"the median of {counts[0]} runs"
 
 
-def default_to_ddp(results: Results) -> list[float]:
-    """Returns lockstep's speed-up relative to the best DDP, for each row that has both."""
-    pairs = [(row.methods.get(LOCKSTEP[0]), results.best_of("DDP", row)) for row in ROWS.values()]
+def default_to_rival(results: Results) -> list[float]:
+    """Returns lockstep's speed-up relative to the best rival, for each row that has both."""
+    pairs = [(row.methods.get(LOCKSTEP[0]), results.best_of("rival", row)) for row in ROWS.values()]
     return [
-        results.speedup(ours) / results.speedup(ddp)
-        for ours, ddp in pairs
-        if ours and min(results.score(ours), results.score(ddp)) > 0
+        results.speedup(ours) / results.speedup(rival)
+        for ours, rival in pairs
+        if ours and min(results.score(ours), results.score(rival)) > 0
     ]
 
 
 def caption(results: Results) -> str:
-    ratios = default_to_ddp(results)
+    ratios = default_to_rival(results)
     return (
-        f"Each bar shows {runs_of(CHART_CELLS, results)} of a short job, which flatters stale gradients. "
-        f"In [the full benchmark]({PAGE}), the default is slower than the best DDP "
+        f"Each bar shows {runs_of(results.chart_cells(), results)} of a short job, which flatters stale gradients. "
+        f"In [the full benchmark]({PAGE}), the default is slower than the best rival "
         f"in {sum(ratio < 1 for ratio in ratios)} of {len(ratios)} situations."
     )
 
 
 def summary(results: Results) -> str:
-    head = ["situation", "Paceline's best command", "speed-up", "DDP's best speed-up"]
+    head = ["situation", "Paceline's best command", "speed-up", "best rival", "its speed-up"]
     lines = [summary_line(job, results) for row in ROWS.values() for job in row.jobs]
-    deficits = [1 - ratio for ratio in default_to_ddp(results) if ratio < 1] or [0]
-    baselines = runs_of([cell.alone() for cell in CHART_CELLS], results)
+    deficits = [1 - ratio for ratio in default_to_rival(results) if ratio < 1] or [0]
+    bars = results.chart_cells()
+    baselines = runs_of([cell.alone() for cell in bars], results)
     return (
         f"{live.table(head, lines)}\n\n"
-        f"Where lockstep is slower than the best DDP, it loses {min(deficits):.0%} to {max(deficits):.0%}.\n"
-        f"Each bar of the README's chart shows {runs_of(CHART_CELLS, results)}, against {baselines} of one machine. "
+        f"Where lockstep is slower than the best rival, it loses {min(deficits):.0%} to {max(deficits):.0%}.\n"
+        f"Each bar of the README's chart shows {runs_of(bars, results)}, against {baselines} of one machine. "
         'The column "runs" below counts the runs behind every figure.'
     )
 
 
 def summary_line(row: Row, results: Results) -> list[str]:
-    ours, ddp = results.best_of("Paceline", row), results.best_of("DDP", row)
+    ours, rival = results.best_of("Paceline", row), results.best_of("rival", row)
     gain = results.speedup_text(ours)
     if not results.missing_for(ours):
-        for name, rival in (("one machine", row.alone), ("DDP", ddp)):
-            if rival and results.score(ours) < results.score(rival):
+        for name, other in (("one machine", row.alone), ("the rival", rival)):
+            if other and results.score(ours) < results.score(other):
                 gain += f", **slower than {name}**"
                 break
-    return [row.title, f"`{shlex.join(ours.command.split())}`", gain, results.speedup_text(ddp) if ddp else "not run"]
+    theirs = [row.name_of(rival), results.speedup_text(rival)] if rival else ["not run", ""]
+    return [row.title, f"`{shlex.join(ours.command.split())}`", gain, *theirs]
 
 
 def tables(results: Results) -> str:
@@ -152,3 +156,25 @@ def tuning_table() -> str:
     best = tune.best_learning_rate()
     lines = [[f"**{lr}**" if lr == best else str(lr), with_seeds(runs)] for lr, runs in tune.saved_losses().items()]
     return live.table(["peak learning rate", "final loss of one machine"], lines) + "\n"
+
+
+def rival_tuning_table() -> str:
+    lines = [
+        [f"`{name}`", search.name, trials_text(search, ROWS[name].methods[search.name])]
+        for name, searches in SEARCHES.items()
+        for search in searches
+    ]
+    return live.table(["row", "rival", "speed-up of each trial (period, peak learning rate)"], lines) + "\n"
+
+
+def trials_text(search: Search, cell: Cell) -> str:
+    best = search.best(cell.key_with)
+    trials = search.saved_trials(cell.key_with)
+    texts = [trial_text(setting, trial, setting == best) for setting, trial in trials.items()]
+    return ", ".join(texts) or "not measured"
+
+
+def trial_text(setting: Setting, trial: Trial, is_best: bool) -> str:
+    speedup = "failed" if "error" in trial["run"] else f"{trial['speedup']:.2f}x"
+    text = f"{speedup} ({setting.period}, {setting.lr}{', Nesterov' if setting.has_nesterov else ''})"
+    return f"**{text}**" if is_best else text

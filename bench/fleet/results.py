@@ -5,7 +5,7 @@ import pathlib
 from statistics import mean, median
 
 from equal_loss import equivalent_steps
-from rows import Cell, Row, family_of
+from rows import CHART, Cell, Panel, Row, family_of
 
 PATH = pathlib.Path(__file__).with_name("results.json")
 
@@ -28,6 +28,10 @@ class Results:
         new = PATH.with_suffix(".new")
         new.write_text(json.dumps(self.runs, indent=1, sort_keys=True) + "\n")
         new.replace(PATH)
+
+    def add(self, cell: Cell, run: dict) -> None:
+        self.runs.setdefault(cell.key, []).append(run)
+        self.save()
 
     def completed(self, cell: Cell) -> int:
         """Returns the number of rounds in which all seeds have a result."""
@@ -80,6 +84,14 @@ class Results:
     def best_of(self, family: str, row: Row) -> Cell | None:
         cells = [cell for name, cell in row.methods.items() if family_of(name) == family]
         return max(cells, key=self.score, default=None)
+
+    def bars_of(self, panel: Panel) -> dict[str, Cell]:
+        """Returns the panel's cells by label. The first one is the row's best rival."""
+        rival = self.best_of("rival", panel.row)
+        return {panel.row.name_of(rival): rival} | panel.methods
+
+    def chart_cells(self) -> list[Cell]:
+        return [cell for panel in CHART for cell in self.bars_of(panel).values()]
 
     def score(self, cell: Cell) -> float:
         """Returns the speed-up as the tables print it. A cell without one ranks last."""

@@ -41,7 +41,8 @@ def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
         "| lockstep (default) |  |  |  | failed | 0, and 1 failed |",
         "| ElasticBSP | 10.5 | 2.500 | 75% | 1.50x | 1 |",
     ]
-    assert overview.summary_line(row, results)[1:] == [f"`{elastic.command}`", "1.50x, **slower than DDP**", "1.75x"]
+    line = overview.summary_line(row, results)
+    assert line[1:] == [f"`{elastic.command}`", "1.50x, **slower than the rival**", "DDP", "1.75x"]
 
 
 def test_several_seeds_are_credited_by_their_mean_loss(load):
@@ -115,9 +116,11 @@ def test_a_failed_run_loses_no_other_and_a_resume_repeats_only_that_run(load, mo
     assert saved.Results.load().speedup(elastic) == 0.5
 
 
-def test_the_chart_gets_three_new_runs_per_bar_despite_an_interruption(load, monkeypatch, tmp_path):
-    saved, bars, measured = load("results"), load("rows").CHART_CELLS, []
+def test_the_chart_gets_three_runs_per_bar_despite_an_interruption(load, monkeypatch, tmp_path):
+    saved, measured = load("results"), []
     old = saved.Results.load()
+    bars = old.chart_cells()
+    ours = [cell for panel in load("rows").CHART for cell in panel.methods.values()]
 
     def interrupt(cell, seed):
         raise KeyboardInterrupt
@@ -138,17 +141,74 @@ def test_the_chart_gets_three_new_runs_per_bar_despite_an_interruption(load, mon
         bench(interrupt)
     bench(measure, "--resume")
 
-    assert [cell for cell in measured if cell in bars] == [*bars, *reversed(bars), *bars]
+    assert [cell for cell in measured if cell in ours] == [*ours, *reversed(ours), *ours]
     new = saved.Results.load()
-    changed = {key for key in old.runs if new.runs[key] != old.runs[key]}
-    assert changed == {cell.key for bar in bars for cell in (bar, bar.alone())}
+    assert new.chart_cells() == bars
+    for key in old.runs.keys() - {cell.key for cell in ours}:
+        assert new.runs[key][: len(old.runs[key])] == old.runs[key]
     assert "Each bar shows the median of 3 runs" in load("overview").caption(new)
 
 
-def test_each_panel_of_the_chart_begins_with_the_strongest_rival(load):
-    results = load("results").Results.load()
-    for panel in load("rows").CHART:
-        assert next(iter(panel.bars.values())) == results.best_of("DDP", panel.row)
+@pytest.mark.parametrize("winner", ["DDP, PowerSGD", "Streaming DiLoCo", "PyTorch's local SGD"])
+def test_the_chart_and_the_summary_show_the_strongest_rival(load, winner):
+    rows = load("rows")
+    row = rows.ROWS["sites"]
+    runs = {cell.key: runs_of(5 if name == winner else 10, 2) for name, cell in row.methods.items()}
+    results = load("results").Results(runs | {row.alone.key: runs_of(20, 2)})
+    (panel,) = (panel for panel in rows.CHART if panel.row == row)
+    assert list(results.bars_of(panel)) == [winner, *panel.methods]
+    assert load("overview").summary_line(row, results)[2:] == ["2.00x, **slower than the rival**", winner, "4.00x"]
+
+
+def test_an_interrupted_search_continues_and_its_best_run_counts_for_the_row(load, monkeypatch, tmp_path):
+    rows, saved, settings, tuner = load("rows"), load("results"), load("rival_settings"), load("tune_rivals")
+    (search,) = settings.SEARCHES["long_sites"]
+    row, measured = rows.ROWS["long_sites"], []
+    rival = row.methods[search.name]
+
+    def measure(cell, seed):
+        measured.append(cell)
+        if len(measured) == 3:
+            raise KeyboardInterrupt
+        if "--period 20 " in cell.options:
+            return {"seconds": 10, "loss": 9}  # It is the fastest, but learns nothing.
+        if "--outer-momentum 0.9" in cell.options:
+            return {"error": "timeout"}
+        return {"seconds": 15 if "--lr 0.012" in cell.options else 20, "loss": 2}
+
+    monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
+    monkeypatch.setattr(settings, "PATH", tmp_path / "rival_tuning.json")
+    monkeypatch.setattr(tuner, "measure", measure)
+    settings.PATH.write_text("{}")
+    references = {rival.reference(steps).key: runs_of(1, 2) for steps in (500, 375, 250, 150, 75, 25)}
+    results = saved.Results(references | {row.alone.key: runs_of(60, 2)})
+    with pytest.raises(KeyboardInterrupt):
+        tuner.tune(search, rival, results)
+    assert tuner.tune(search, rival, results) == 1
+
+    assert len(measured) == len(set(measured)) + 1
+    assert load("overview").trials_text(search, rival) == (
+        "3.00x (50, 0.024), 0.00x (20, 0.024), 3.00x (100, 0.024), **4.00x (50, 0.012)**, 3.00x (50, 0.006), "
+        "failed (50, 0.012, Nesterov)"
+    )
+    ((_, fields),) = rows.tuned_rivals("long_sites", rows.LONG_SITES)
+    assert saved.Results.load().runs[rival._replace(**fields).key] == runs_of(15, 2)
+
+
+def test_the_rivals_synchronize_in_their_last_step(load):
+    for name, searches in load("rival_settings").SEARCHES.items():
+        steps = load("rows").ROWS[name].alone.steps
+        periods = [
+            value for search in searches for axis in search.axes if axis.field == "period" for value in axis.values
+        ]
+        assert not [period for period in periods if steps % period]
+
+
+def test_the_fragments_of_diloco_hold_each_weight_once(load):
+    model = load("job").Transformer(width=128, context=16, layers=4)
+    first, second = (list(fragment.parameters()) for fragment in load("rivals").fragments_of(model))
+    assert list(map(id, first + second)) == list(map(id, model.parameters()))
+    assert sum(map(torch.numel, first)) == pytest.approx(sum(map(torch.numel, second)), rel=0.1)
 
 
 def test_a_pass_takes_the_time_of_its_device(load, monkeypatch):
