@@ -13,12 +13,14 @@ namespace {
 
 constexpr std::string_view kPrefix = "PACELINE_";
 // A worker's shell script has PACELINE_WORKER, and may call `paceline status`.
-constexpr std::array<std::string_view, 10> kKnown{
+// PACELINE_CLUSTER has no effect, but a job that sets it must not fail.
+constexpr std::array<std::string_view, 11> kKnown{
     kInvitationVariable,        kJoinVariable,
     kOwnerKeyVariable,          "PACELINE_DASHBOARD_HOSTS",
     "PACELINE_DASHBOARD_TOKEN", "PACELINE_PYTHON",
     "PACELINE_TORCH",           "PACELINE_WORKER",
-    "PACELINE_BLOCKING_COPIES", runtime::kNameVariable};
+    "PACELINE_BLOCKING_COPIES", "PACELINE_CLUSTER",
+    runtime::kNameVariable};
 
 }  // namespace
 
