@@ -239,7 +239,8 @@ Async<> Gateway::Impl::authenticate(VisitPtr visit, Socket socket) {
     co_await turn_away(tls, PacketKind::Later, "has too many connections of this kind");
   } else {
     caller->address = visit->from.to_string();
-    tls->deadline().set(kOpeningTimeout);
+    const bool may_stand_by = caller->kind == Caller::Kind::Host;
+    tls->deadline().set(may_stand_by ? kStandbyTimeout : kOpeningTimeout);
     co_await serve(visit, *caller);
   }
 }
@@ -251,6 +252,7 @@ Async<> Gateway::Impl::serve(VisitPtr visit, Caller caller) {
       is_peer ? PacketReader(PacketKind::Request, PacketKind::Alive, PacketKind::Link)
               : PacketReader(PacketKind::Request);
   auto first = co_await visit->socket->read_packet(reader);
+  visit->socket->deadline().set(kOpeningTimeout);
   if (!first) {
     const std::string why = cat("cannot read the request: ", to_string(first.error()));
     co_await turn_away(visit->socket, PacketKind::Refusal, why);

@@ -50,6 +50,8 @@ struct Routes {
   std::function<std::optional<HostId>(NodeId)> host_of;  // Called on the gateway's thread.
   std::string token;
   std::string owner_key;
+  // The other end of each link that the processes of this host will probably open.
+  std::vector<HostId> expected_links = {};
 };
 
 struct Caller {

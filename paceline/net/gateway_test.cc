@@ -156,6 +156,23 @@ TEST_F(GatewayTest, RelaysBothWaysAtOnce) {
   EXPECT_THAT(worker->reasons(), ElementsAre("server 0 closed the connection"));
 }
 
+// The first host turns the standbys away or closes them, if they have come by then.
+TEST_F(GatewayTest, ALinkOpensAlthoughItsStandbysAreUseless) {
+  Routes expecting = routes_of(2);
+  expecting.expected_links = {0, 0};
+  hosts_[2].gateway->set_routes(expecting);
+  ASSERT_THAT(ask({.identity = hosts_[2].identity}), HasSubstr("host 2"));
+  Routes without_third = routes_of(0);
+  without_third.peers.pop_back();
+  hosts_[0].gateway->set_routes(without_third);
+  hosts_[0].gateway->set_routes(routes_of(0));
+  const auto server = hosts_[0].start(kServer);
+  const auto worker = hosts_[2].start(kWorker);
+  worker->connect(kServer, "");
+  ASSERT_TRUE(worker->wait_for_event("up server 0"));
+  EXPECT_THAT(worker->log(), ::testing::IsEmpty()) << "its first attempt has not failed";
+}
+
 TEST_F(GatewayTest, ALinkFollowsItsNodeToAnotherHost) {
   const auto old = hosts_[0].start(kCoordinator);
   const auto worker = hosts_[2].start(kWorker);

@@ -79,16 +79,29 @@ Async<> Relay::serve_process(Socket socket) {
   link->here = ends->from;
   link->there = ends->to;
   if (!allows(*link)) co_return;
-  link->outside = context_.make_socket();
   enter(link, *ends);
 
-  const Proof wanted{.key = peer->key, .token = {}};
+  link->outside = standbys_.take(link->peer);
+  if (link->outside) {
+    const bool stands = co_await offer(link, hello);
+    if (stands) co_return start(link);
+    link->outside->close();
+    if (link->is_closed) co_return standbys_.close_all();  // The others may be as silent.
+  }
+  link->outside = context_.make_socket();
+  const Proof wanted{.key = link->peer.key, .token = {}};
   const Status connected = co_await link->outside->connect(link->peer.address, wanted);
   if (!connected) co_return;
-  co_await link->outside->write_packet(PacketKind::Link, hello);
+  const bool stands = co_await offer(link, hello);
+  if (stands) start(link);
+}
+
+// Returns whether the other gateway has passed the hello to its process.
+Async<bool> Relay::offer(LinkPtr link, std::string hello) {
+  co_await link->outside->write_packet(PacketKind::Link, std::move(hello));
   const PacketReader reader(PacketKind::Alive);
   const auto reply = co_await link->outside->read_packet(reader);
-  if (reply) start(link);
+  co_return reply.has_value();
 }
 
 Async<> Relay::serve_host(Routes::Peer peer, TlsSocketPtr socket, std::string hello) {
@@ -176,6 +189,7 @@ void Relay::note_traffic(HostId from) {
 }
 
 void Relay::follow_routes() {
+  standbys_.follow_routes();
   std::erase_if(links_, [&](const auto& entry) {
     const LinkPtr link = entry.second.lock();
     if (link && !allows(*link)) link->close();
@@ -187,6 +201,7 @@ void Relay::follow_routes() {
 
 void Relay::finish() {
   is_finishing_ = true;
+  standbys_.close_all();
   for (const auto& [ends, each] : links_) {
     if (const LinkPtr link = each.lock(); link && !link->stands) link->close();
   }

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "paceline/net/route_table.h"
+#include "paceline/net/standbys.h"
 #include "paceline/protocol/handshake.h"
 
 namespace paceline::net {
@@ -38,6 +39,7 @@ class Relay {
 
   bool allows(const Link& link) const;
   void enter(const LinkPtr& link, const protocol::LinkEnds& ends);
+  static Async<bool> offer(LinkPtr link, std::string hello);
   Async<bool> reach_process(LinkPtr link);
   void start(const LinkPtr& link);
   Async<> copy_outward(LinkPtr link);
@@ -45,6 +47,7 @@ class Relay {
   void note_traffic(HostId from);
 
   GatewayContext& context_;
+  Standbys standbys_{context_};
   std::map<std::pair<NodeId, NodeId>, std::weak_ptr<Link>> links_;  // The dialler comes first.
   std::map<HostId, Steady::time_point> traffic_told_at_;
   bool is_finishing_ = false;

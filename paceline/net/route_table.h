@@ -31,6 +31,8 @@ class RouteTable {
   // The reference stays valid, and follows later routes.
   const std::string& token() const { return routes_.token; }
 
+  const std::vector<HostId>& expected_links() const { return routes_.expected_links; }
+
   // Returns null for an unknown host, and for the local host.
   const Routes::Peer* find(HostId id) const {
     const auto found = by_id_.find(id);
@@ -80,6 +82,8 @@ struct GatewayContext {
 
 // Time limit for a new connection to say who it is, and again to say what it wants.
 inline constexpr Duration kOpeningTimeout = std::chrono::seconds(5);
+// Time for which a host's connection may wait for its first packet (standbys.h).
+inline constexpr Duration kStandbyTimeout = std::chrono::minutes(5);
 // Time limit for a closing connection to send its last bytes.
 inline constexpr Duration kClosingTimeout = std::chrono::seconds(2);
 

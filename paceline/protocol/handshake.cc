@@ -25,17 +25,37 @@ namespace {
 //   20  4  index of whom it wants
 //   24 32  SHA-256 of the job's name
 //   56 32  nonce
+//   88 32  seal; zeros from the acceptor
 // The magic and the version keep their offsets in every future version.
 constexpr std::uint32_t kHelloMagic = 0x484C4350;
 constexpr std::uint32_t kProofMagic = 0x504C4350;
 constexpr std::size_t kStartBytes = 8;
 constexpr std::size_t kMacBytes = 32;
+constexpr std::size_t kSealAt = kHelloBytes - kMacBytes;
 
 std::string digest(std::string_view text) {
   std::string out(SHA256_DIGEST_LENGTH, '\0');
   SHA256(reinterpret_cast<const unsigned char*>(text.data()), text.size(),
          reinterpret_cast<unsigned char*>(out.data()));
   return out;
+}
+
+std::string mac_of(const Secret& secret, std::string_view text) {
+  std::string mac(kMacBytes, '\0');
+  unsigned int length = kMacBytes;
+  HMAC(EVP_sha256(), secret.data(), static_cast<int>(secret.size()),
+       reinterpret_cast<const unsigned char*>(text.data()), text.size(),
+       reinterpret_cast<unsigned char*>(mac.data()), &length);
+  return mac;
+}
+
+bool ends_with_mac(const std::string& message, const std::string& mac) {
+  return CRYPTO_memcmp(message.data() + message.size() - kMacBytes, mac.data(), kMacBytes) == 0;
+}
+
+Error lacks_secret(NodeId peer) {
+  return {Code::Refused, cat(to_string(peer), " does not know this job's secret"),
+          "start all processes with the same secret"};
 }
 
 std::uint32_t word(const std::string& message, std::size_t at) {
@@ -103,7 +123,12 @@ std::string Handshake::hello() const {
   set_node(message, 16, peer_);
   message.replace(24, 32, digest(identity_.job));
   message.replace(56, 32, reinterpret_cast<const char*>(nonce_.data()), nonce_.size());
+  if (side_ == Side::Initiator) message.replace(kSealAt, kMacBytes, seal_of(message));
   return message;
+}
+
+std::string Handshake::seal_of(const std::string& hello) const {
+  return mac_of(identity_.secret, "the hello" + hello.substr(0, kSealAt));
 }
 
 std::string Handshake::proof(Side side) const {
@@ -111,12 +136,7 @@ std::string Handshake::proof(Side side) const {
   std::string transcript = side == Side::Initiator ? "initiator" : "acceptor.";
   transcript += first ? hello() : hello_of_peer_;
   transcript += first ? hello_of_peer_ : hello();
-  std::string mac(kMacBytes, '\0');
-  unsigned int length = kMacBytes;
-  HMAC(EVP_sha256(), identity_.secret.data(), static_cast<int>(identity_.secret.size()),
-       reinterpret_cast<const unsigned char*>(transcript.data()), transcript.size(),
-       reinterpret_cast<unsigned char*>(mac.data()), &length);
-  return mac;
+  return mac_of(identity_.secret, transcript);
 }
 
 std::string Handshake::reply(Reply reply) const {
@@ -196,8 +216,10 @@ Handshake::Outcome Handshake::on_hello() {
                 : cat("at the address of ", to_string(peer_), " there is ", to_string(*from));
     return refuse({Code::Refused, std::move(what), "the address is out of date"}, Reply::WrongPeer);
   }
+  if (accepts && !ends_with_mac(hello_of_peer_, seal_of(hello_of_peer_)))
+    return refuse(lacks_secret(peer_), Reply::WrongSecret);
   state_ = State::AwaitProof;
-  return {accepts ? hello() : reply(Reply::Accepted), {}};
+  return {accepts ? hello() + reply(Reply::Accepted) : std::string{}, {}};
 }
 
 Error Handshake::refused_by_peer(std::uint32_t reply) const {
@@ -223,14 +245,10 @@ Handshake::Outcome Handshake::on_proof() {
   if (const std::uint32_t reply = word(message, 4); reply != 0) {
     return failed(refused_by_peer(reply));
   }
-  const std::string expected = proof(accepts ? Side::Initiator : Side::Acceptor);
-  if (CRYPTO_memcmp(message.data() + 8, expected.data(), kMacBytes) != 0) {
-    Error error{Code::Refused, cat(to_string(peer_), " does not know this job's secret"),
-                "start all processes with the same secret"};
-    return failed(std::move(error), accepts ? reply(Reply::WrongSecret) : std::string{});
-  }
+  if (!ends_with_mac(message, proof(accepts ? Side::Initiator : Side::Acceptor)))
+    return failed(lacks_secret(peer_));
   state_ = State::Done;
-  return {accepts ? reply(Reply::Accepted) : std::string{}, {}};
+  return {accepts ? std::string{} : reply(Reply::Accepted), {}};
 }
 
 }  // namespace paceline::protocol

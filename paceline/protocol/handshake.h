@@ -15,16 +15,17 @@
 // Both ends of a new connection prove that they know the job's secret before they read anything
 // else. The handshake is a pure state machine: the caller passes bytes and nonces in.
 //
-//   initiator -> acceptor   hello: version, who I am, whom I want, job, nonce
+//   initiator -> acceptor   hello: version, who I am, whom I want, job, nonce, seal
 //   acceptor -> initiator   hello: version, who I am, who you say you are, job, nonce
+//                           proof = HMAC(secret, "acceptor" + both hellos), or a reason why not
 //   initiator -> acceptor   proof = HMAC(secret, "initiator" + both hellos)
-//   acceptor -> initiator   proof = HMAC(secret, "acceptor" + both hellos), or a reason why not
 //
 // The proof is an HMAC-SHA256 (RFC 2104) over a transcript with fresh nonces of both sides, as in
-// the challenge-response protocols of ISO/IEC 9798-4.
+// the three-pass authentication of ISO/IEC 9798-4. So the initiator's first frame leaves after one
+// round trip. The seal is an HMAC of the hello alone. It opens nothing, because it can be replayed.
 //
 // Invariants:
-//   (1) an acceptor gives no proof before it has seen one;
+//   (1) an acceptor gives no proof before it has seen a seal;
 //   (2) a recorded conversation does not help: both sides' nonces are in both proofs;
 //   (3) a reflected one neither: the proofs of the two sides differ in their first word, and
 //       nobody talks to itself;
@@ -39,7 +40,7 @@ using Nonce = std::array<std::byte, 32>;  // A nonce is never used twice.
 std::string secret_hex(const Secret& secret);
 Result<Secret> parse_secret(std::string_view hex);
 
-inline constexpr std::size_t kHelloBytes = 88;
+inline constexpr std::size_t kHelloBytes = 120;
 inline constexpr std::size_t kProofBytes = 40;
 
 struct HandshakeIdentity {
@@ -90,6 +91,7 @@ class Handshake {
 
   std::string hello() const;
   std::string proof(Side side) const;
+  std::string seal_of(const std::string& hello) const;
   std::string reply(Reply reply) const;
   Outcome failed(Error error, std::string send = {});
   std::optional<Error> check_start() const;

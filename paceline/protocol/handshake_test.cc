@@ -93,6 +93,18 @@ TEST(Handshake, WantsNoByteMoreThanItNeeds) {
   EXPECT_EQ(initiator.machine.wanted(), kProofBytes);
 }
 
+TEST(Handshake, TheInitiatorIsDoneAfterOneRoundTrip) {
+  auto [initiator, acceptor] = pair(identity(kWorker), kServer, identity(kServer));
+  acceptor.inbox = initiator.machine.begin();
+  initiator.inbox = acceptor.step(1000);
+  initiator.step(1000);
+  acceptor.inbox = initiator.step(1000);
+  EXPECT_TRUE(initiator.machine.done());
+  EXPECT_FALSE(acceptor.machine.done()) << "a seal alone opens nothing";
+  EXPECT_EQ(acceptor.step(1000), "");
+  EXPECT_TRUE(acceptor.machine.done());
+}
+
 void expect_error(const End& end, Code code, const std::string& word) {
   EXPECT_FALSE(end.machine.done());
   ASSERT_TRUE(end.error);
@@ -109,6 +121,7 @@ TEST(Handshake, AWrongSecretIsRefusedAndBothSaySo) {
   expect_error(acceptor, Code::Refused, "does not know this job's secret");
   // Nothing made with the secret went to an unauthenticated peer.
   EXPECT_EQ(acceptor.said.substr(kHelloBytes + 8), std::string(32, '\0'));
+  EXPECT_EQ(acceptor.said.substr(kHelloBytes - 32, 32), std::string(32, '\0'));
 }
 
 // One flipped bit of the secret is enough.
@@ -148,7 +161,7 @@ TEST(Handshake, RandomBytesAreRefusedWithoutAnAnswer) {
   Rng rng(5);
   for (int i = 0; i < 200; ++i) {
     auto [initiator, acceptor] = pair(identity(kWorker), kServer, identity(kServer));
-    for (int n = 0; n < 100; ++n) acceptor.inbox += static_cast<char>(rng.below(256));
+    for (int n = 0; n < 200; ++n) acceptor.inbox += static_cast<char>(rng.below(256));
     acceptor.step(1000);
     expect_error(acceptor, Code::Corruption, "does not speak");
     EXPECT_EQ(acceptor.said, "");
@@ -207,8 +220,8 @@ TEST(Handshake, AReflectionDoesNotProveAnything) {
   std::string hello = other.machine.begin();
   std::swap_ranges(hello.begin() + 8, hello.begin() + 16, hello.begin() + 16);
   other.inbox = hello;
-  other.inbox += other.step(1000);  // its proof, sent back as ours
-  ASSERT_EQ(other.inbox.size(), kProofBytes);
+  other.step(1000);
+  other.inbox = std::string("PCLP\0\0\0\0", 8) + hello.substr(kHelloBytes - 32);  // Its seal.
   other.step(1000);
   expect_error(other, Code::Refused, "secret");
 }
@@ -224,6 +237,7 @@ bool accepted_with_flipped(std::size_t bit) {
   flip(hello, bit);
   acceptor.inbox = hello;
   initiator.inbox = acceptor.step(1000);
+  initiator.step(1000);
   std::string proof = initiator.step(1000);
   if (bit >= 8 * hello.size()) flip(proof, bit - 8 * hello.size());
   acceptor.inbox = proof;

@@ -127,8 +127,9 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
     }
   }
   const auto asked = std::chrono::steady_clock::now();
+  // This host's scripts also wait for its first status.
   const AskFrames request{reader.question(speed, only), source.wants_stats && asked >= stats_due_,
-                          needs_.batching};
+                          needs_.batching && has_status_};
   const auto answer = ask_host(source.address, credentials, request, timeout, stop);
   if (!answer) return kFetchEvery;
   FrameReader::News read = reader.read(*answer);
@@ -139,7 +140,10 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
       speed > 0 ? std::min(to_seconds(took), bytes / static_cast<double>(speed)) : 0;
   const double rest =
       read.frames.empty() ? 0 : std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds);
-  if (!read.frames.empty()) needs_.batching &= lacks_batching(read.frames.back().status);
+  if (!read.frames.empty()) {
+    has_status_ = true;
+    needs_.batching &= lacks_batching(read.frames.back().status);
+  }
   const Duration min_pause =
       needs_.batching ? std::min(kFetchEvery, from_seconds(kLongPollPauseSeconds * followers_))
                       : std::max(kFetchEvery, from_seconds(rest));

@@ -59,7 +59,8 @@ class Fetcher {
 
   const net::Identity identity_;
   const std::function<void(News)> on_news_;
-  Needs needs_;  // Only the thread uses these two.
+  Needs needs_;  // Only the thread uses these three.
+  bool has_status_ = false;
   std::chrono::steady_clock::time_point stats_due_;
   std::atomic<double> followers_ = 1;  // They share the leader's link.
   std::atomic<bool> is_wanted_ = false;

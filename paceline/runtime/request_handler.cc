@@ -22,6 +22,8 @@ using monitoring::Json;
 constexpr int kMaxWaiting = 256;
 constexpr std::size_t kMaxProbes = 64;
 constexpr std::size_t kMaxLongPolls = 32;
+// The next poll takes three round trips to arrive, in which the batching would wait for it.
+constexpr int kMaxHeldFrames = 4;
 constexpr Duration kProbeTimeout = std::chrono::seconds(3);
 
 void reply(const Question& question, const Json& answer) {
@@ -81,7 +83,7 @@ void RequestHandler::see(monitoring::Frame frame) {
     frame.status = view_.complete(status_);  // A watcher learns whom to ask if this host is lost.
     if (view_.map->leader == view_.self) frames_.add(frame);
     write_status();
-    answer_long_polls();
+    if (!lacks_batching(status_) || ++held_frames_ >= kMaxHeldFrames) answer_long_polls();
   });
 }
 
@@ -148,6 +150,7 @@ void RequestHandler::answer(const Question& question, const AskFrames& frames) {
 }
 
 void RequestHandler::answer_long_polls() {
+  held_frames_ = 0;
   for (const auto& [question, frames] : std::exchange(long_polls_, {})) answer(question, frames);
 }
 

@@ -80,8 +80,10 @@ class RequestHandler {
   View view_;
   monitoring::Json status_;
   FrameLog frames_;
-  // Questions that wait for the next frame or view. A coordinator makes two frames a second.
+  // Questions that wait for the batching or the next view, but only for a few frames. A coordinator
+  // makes two frames a second.
   std::vector<std::pair<Question, AskFrames>> long_polls_;
+  int held_frames_ = 0;
   std::shared_ptr<const core::RunStats> stats_;
   std::set<std::string> turned_away_;    // Addresses that have tried to join during this outage.
   std::list<std::future<void>> probes_;  // Each tries the address of a host that wants to join.

@@ -231,17 +231,18 @@ TEST(Requests, NonsenseIsRefusedAndNamesAreHarmless) {
   EXPECT_FALSE(parse_answer(R"({"redirect": "unix:/run/socket"})"));
 }
 
-TEST_F(RequestHandlerTest, ALongPollWaitsForTheNextFrameOnlyWhileTheBatchingIsMissing) {
+TEST_F(RequestHandlerTest, ALongPollWaitsOnlyWhileTheBatchingIsMissing) {
   std::vector<std::string> answers;
   const Question poll{.text = R"({"ask": "frames", "awaits_batching": true})",
                       .answer = [&](std::string text) { answers.push_back(std::move(text)); }};
   leader_->handler->take(poll);
+  leader_->handler->see(monitoring::Frame{.status = {{"phase", "starting"}}});
   leader_->handler->see(
-      monitoring::Frame{.status = {{"phase", "starting"}, {"batching", "known"}}});
+      monitoring::Frame{.status = {{"phase", "starting"}, {"batching", "of 24"}}});
   leader_->handler->take(poll);
   ASSERT_TRUE(ask_for_status(leader_->invitation()));  // The handler has served all earlier calls.
   leader_.reset();
-  EXPECT_THAT(answers, ::testing::ElementsAre(HasSubstr("known"), HasSubstr("known")));
+  EXPECT_THAT(answers, ::testing::ElementsAre(HasSubstr("of 24"), HasSubstr("of 24")));
 }
 
 TEST(JoinTokenFile, OnlyItsOwnerReadsItAndOtherHostsGetTheOutsideAddress) {

@@ -25,7 +25,7 @@ struct AskHistory {};
 struct AskFrames {
   monitoring::Json question;  // From a FrameReader.
   bool with_stats = false;    // A host that may lead needs the coordinator's statistics too.
-  // Asks for a long poll: while the status lacks the batching, the answer waits for the next frame.
+  // Asks for a long poll: while the status lacks the batching, the answer waits for a few frames.
   bool awaits_batching = false;
 };
 // A trusted host asks for a piece of the newest checkpoint or the best model

@@ -63,6 +63,13 @@ net::Routes View::routes() const {
   for (const cluster::Host& host : map->hosts) {
     routes.peers.push_back({host.id, host.offer.key, address_of(host.id)});
   }
+  const cluster::Host* const own = map->find(self);
+  std::vector<HostId>& links = routes.expected_links;
+  for (std::uint32_t worker = 0; own != nullptr && worker < own->offer.workers; ++worker) {
+    links.push_back(map->leader);
+    if (map->engine == core::Engine::ParameterServer)
+      links.insert(links.end(), map->shards.begin(), map->shards.end());
+  }
   return routes;
 }
 

@@ -21,8 +21,9 @@ inline std::string real_conversation(bool to_initiator) {
   const auto bytes = [](const std::string& text) { return std::as_bytes(std::span(text)); };
   const std::string hello = initiator.begin();
   const std::string answer = acceptor.receive(bytes(hello)).send;
-  const std::string proof = initiator.receive(bytes(answer)).send;
-  return to_initiator ? answer + acceptor.receive(bytes(proof)).send : hello + proof;
+  (void)initiator.receive(bytes(answer).first(kHelloBytes));
+  const std::string proof = initiator.receive(bytes(answer).subspan(kHelloBytes)).send;
+  return to_initiator ? answer : hello + proof;
 }
 
 // The first byte chooses the side and how the bytes are cut; the rest is what the peer sends,
