@@ -177,8 +177,11 @@ std::vector<std::span<float>> Exchange::views() {
 void Exchange::done() {
   const MutexLock lock(mutex_);
   if (!std::exchange(is_copying_, false) && task_ != Task::Hold) return;
-  finish(task_);
-  changed_.notify_all();
+  if (task_ != Task::Write || over_) return finish(task_);
+  task_ = sequel_.task;
+  positions_ = sequel_.positions;
+  gradient_ = sequel_.gradient;
+  on_final_ = std::move(sequel_.on_final);
 }
 
 void Exchange::leave() {
@@ -275,7 +278,8 @@ void Exchange::ask(Task task) {
   while ((!over_ && task_ != Task::None) || is_copying_) wait_on(changed_, mutex_);
 }
 
-void Exchange::write_model(parameter_server::ConstShards parameters) {
+void Exchange::ask_after_write(parameter_server::ConstShards parameters, Sequel sequel) {
+  sequel_ = std::move(sequel);
   views_.clear();
   for (const std::span<const float> shard : parameters) {
     views_.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.
@@ -291,16 +295,11 @@ Result<parameter_server::BatchResult> Exchange::compute_gradient(
   partitions_.assign(batch.partitions.begin(), batch.partitions.end());
   tables_ = batch.tables;
   table_gradients_ = batch.table_gradients;
-  if (!exact_.empty()) {  // The script may save its model before it begins this batch.
-    write_model(parameter_server::views_of(exact_));
-    positions_ = {batch.begin, batch.count};
-    ask(Task::Hold);
-  }
-  write_model(parameters);
-  positions_ = {batch.begin, batch.count};
-  gradient_ = gradient;
-  on_final_ = batch.on_final;
-  ask(Task::Step);
+  const protocol::Range positions{batch.begin, batch.count};
+  // The script may save its model before it begins this batch.
+  if (!exact_.empty()) ask_after_write(parameter_server::views_of(exact_), {Task::Hold, positions});
+  ask_after_write(parameters, {Task::Step, positions, gradient, batch.on_final});
+  sequel_ = {};
   gradient_ = {};
   on_final_ = {};
   tables_ = {};

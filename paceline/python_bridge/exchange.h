@@ -117,11 +117,21 @@ class Exchange final : public parameter_server::Trainer {
  private:
   enum class Task : std::uint8_t { None, Step, Read, Write, Hold };
 
+  // The task that follows a Write. The script's thread begins it, which saves two thread switches.
+  struct Sequel {
+    Task task = Task::Step;
+    protocol::Range positions;
+    parameter_server::Shards gradient = {};
+    core::OnFinal on_final = {};
+  };
+
   // Returns what the script must do before anything else.
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
   // Waits until the script has done the task.
   void ask(Task task) PACELINE_REQUIRES(mutex_);
-  void write_model(parameter_server::ConstShards parameters) PACELINE_REQUIRES(mutex_);
+  // Waits until the script has copied the parameters to its model, and has done the sequel.
+  void ask_after_write(parameter_server::ConstShards parameters, Sequel sequel)
+      PACELINE_REQUIRES(mutex_);
   void finish(Task task) PACELINE_REQUIRES(mutex_);
 
   const parameter_server::TrainerInfo info_;
@@ -133,6 +143,7 @@ class Exchange final : public parameter_server::Trainer {
   Condition changed_;
   std::optional<core::Stop> over_ PACELINE_GUARDED_BY(mutex_);
   Task task_ PACELINE_GUARDED_BY(mutex_) = Task::None;
+  Sequel sequel_ PACELINE_GUARDED_BY(mutex_);
   bool is_copying_ PACELINE_GUARDED_BY(mutex_) = false;  // The script uses views_.
   bool has_begun_ PACELINE_GUARDED_BY(mutex_) = false;   // The worker has the initial parameters.
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);

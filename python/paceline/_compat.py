@@ -70,6 +70,11 @@ def flatten(tensors: list[torch.Tensor]) -> torch.Tensor:
     return torch._C._nn.flatten_dense_tensors(tensors)  # type: ignore[attr-defined, no-any-return, unused-ignore]
 
 
+def unflatten(values: torch.Tensor, like: list[torch.Tensor]) -> list[torch.Tensor]:
+    """Returns views of a vector, with the shapes of these tensors."""
+    return list(torch._C._nn.unflatten_dense_tensors(values, like))  # type: ignore[attr-defined, unused-ignore]
+
+
 def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
     """Returns the Euclidean norm of tensors on one device. It adds in float32 at least."""
     is_narrow = all(tensor.dtype in (torch.float16, torch.bfloat16, torch.float32) for tensor in tensors)

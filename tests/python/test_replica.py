@@ -11,7 +11,7 @@ import conftest  # noqa: F401, it finds the package
 import numpy
 import pytest
 import torch
-from paceline._engines import policy
+from paceline._engines import pull
 from paceline._state import state, tensors
 from paceline._data.generators import Generators
 from paceline._data.order import Order
@@ -42,7 +42,7 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     model.read(flat)
     assert flat.vector.equal(values())
     merged = flat.vector.add_(0.001).clone()
-    policy._store(merged.split(31), model)
+    assert pull.store(merged.split(31), model).equal(pull.checksums(model))
     assert values().equal(merged.to(dtype).float())
 
 

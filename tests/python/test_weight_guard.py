@@ -5,6 +5,7 @@ import random
 import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
+from paceline._engines import pull
 from paceline._engines.tables import Table
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state.tensors import FlatModel
@@ -23,7 +24,7 @@ def guarded(dtype=torch.float32, report=None):
         return True
 
     guard = WeightGuard(flat, [], read, report)
-    guard.note_pull()
+    guard.note_pull(pull.store([sent], flat))
     model[0].running_mean += 1  # The changes of buffers reach the servers.
     return model[1].weight, guard
 
@@ -39,7 +40,7 @@ def test_a_change_is_named_also_after_a_skipped_step(change):
     weight, guard = guarded()
     change(weight)
     guard.compare()
-    guard.note_pull()
+    guard.note_pull(pull.checksums(guard._model))
     with pytest.raises(InvalidArgument, match="parameter 1.weight"):
         guard.check()
 
@@ -70,7 +71,7 @@ class TableScript:
         self.table = Table(self, 0, "weight", self.weight)
         self.guard = WeightGuard(FlatModel([model], tables={self.weight}), [self.table], None, lambda *_: None)
         self.table.pull()
-        self.guard.note_pull()
+        self.guard.note_pull(torch.zeros(0))
 
     def changed_rows(self, _):
         return None if self.changed is None else bytearray(torch.tensor(self.changed, dtype=torch.int32).numpy())

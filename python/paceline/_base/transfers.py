@@ -89,6 +89,12 @@ def number(value: SupportsFloat) -> SupportsFloat:
     return Download(value) if isinstance(value, torch.Tensor) and not value.is_cpu else float(value)
 
 
+def numbers(scalars: Sequence[torch.Tensor]) -> list[float]:
+    """Returns the values of some scalars of one type, after one wait."""
+    device = next((scalar.device for scalar in scalars if not scalar.is_cpu), None)
+    return torch.stack([scalar.to(device) for scalar in scalars] if device else list(scalars)).tolist()
+
+
 def gather(rows: Sequence[torch.Tensor]) -> list[torch.Tensor]:
     """Returns short vectors as float32 on the host, after one wait."""
     if not rows:

@@ -24,10 +24,11 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
-from paceline._base import advice, process, saving, transfers
+from paceline._base import advice, process, saving
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
 from paceline._data.order import Order
+from paceline._engines import pull
 from paceline._engines.buffers import pushed_buffers
 from paceline._engines.main_loop import MainRates, check_counter
 from paceline._engines.main_script import ENDED_EARLY, MainScript
@@ -39,7 +40,7 @@ from paceline._engines.tables import sent_whole, tables_of
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state import state
 from paceline._state.replica import Replica
-from paceline._state.tensors import FlatModel, chunks_of, transfer_dtype
+from paceline._state.tensors import FlatModel
 from paceline._worker import Answer, Hyperparameters, PolicyWorker
 from paceline.errors import InvalidArgument
 
@@ -54,25 +55,6 @@ _LATE_UPDATE = (
     "an optimizer has left out its step in a batch. The servers still apply the other optimizers' steps, "
     "but your script sees those only in its next batch"
 )
-
-
-def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
-    """Copies the dense tensors into the model. Only a chunk that spans two shards needs a second copy."""
-    tensors, starts = model.tensors()[: model.dense_count], [0, *itertools.accumulate(map(len, shards))]
-
-    def job() -> None:
-        for chunk in chunks_of(tensors, model.offsets):
-            slices = (
-                shard[max(0, chunk.start - start) : max(0, chunk.stop - start)] for shard, start in zip(shards, starts)
-            )
-            first, *others = filter(len, slices)
-            chunk.unpack(
-                transfers.upload(
-                    torch.cat([first, *others]) if others else first, chunk.device, transfer_dtype(chunk.dtype, 1)
-                )
-            )
-
-    model.copier.run(job, tensors)
 
 
 def _check_wrappers(replica: Replica) -> None:
@@ -649,10 +631,9 @@ class PolicyBackend:
         return self._worker.read(offset, to_dlpack(out))
 
     def _write_model(self) -> None:
-        _store(self._worker.shards(), self._replica.model)
+        self._guard.note_pull(pull.store(self._worker.shards(), self._replica.model))
         for table in self._tables:
             table.pull()
-        self._guard.note_pull()
         self._replica.mark_refreshed()
         # A script without a loader has computed a gradient of its own weights by now.
         if not self._has_position and not self._replica.model.still_has(self._own_weights):

@@ -107,7 +107,7 @@ class Push:
         parameter = model.parameters[index - model.buffer_count]
         if parameter.grad is not None and parameter.grad.is_sparse:  # All later readers then share this work.
             parameter.grad = parameter.grad.coalesce()
-        self._sums[index] = _sum(parameter.grad)
+        self._sums[index] = _sum(parameter.grad).detach()
         while (
             self._overlaps
             and self._unsent > 1
@@ -155,7 +155,7 @@ class Push:
     def _compare_sums(self, tensors: Mapping[int, torch.Tensor | None]) -> tuple[list[float], bool]:
         """Returns each tensor's sum, and whether a gradient has changed since the backward pass."""
         earlier = {index: self._sums.pop(index) for index in tensors if index in self._sums}
-        fetched = torch.cat(transfers.gather([*map(_sum, tensors.values()), *earlier.values()])).tolist()
+        fetched = transfers.numbers([*map(_sum, tensors.values()), *earlier.values()])
         sums, earlier_sums = dict(zip(tensors, fetched)), fetched[len(tensors) :]
         return list(sums.values()), any(sums[index] != before for index, before in zip(earlier, earlier_sums))
 
@@ -282,7 +282,7 @@ def values_of(gradient: torch.Tensor) -> torch.Tensor:
 
 
 def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
-    return torch.zeros(1) if tensor is None else values_of(tensor.detach()).sum(dtype=torch.float32).view(1)
+    return torch.zeros((), dtype=torch.float32) if tensor is None else values_of(tensor).sum(dtype=torch.float32)
 
 
 def _is_finite(tensor: torch.Tensor | None, total: float) -> bool:

@@ -6,13 +6,12 @@ from collections.abc import Callable, Sequence
 
 import torch
 
-from paceline import _compat
 from paceline._base import advice
+from paceline._engines.pull import checksums
 from paceline._engines.tables import Table
-from paceline._state.tensors import FlatModel, chunks_of
+from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
 
-_INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # By their bytes.
 # A script may add this much to a small weight, and subtract it again. Narrow types get less, because their rounding
 # would hide changes.
 _PERTURBATION = {torch.float16: 0.02, torch.bfloat16: 0.02}
@@ -46,9 +45,9 @@ class WeightGuard:
         self._missed: str | None = None  # The same, for a table of `check_tables`.
         self._has_trained = False  # Whether a step has followed the last `check_tables`.
 
-    def note_pull(self) -> None:
-        """The model has just got the servers' values."""
-        self._sent = self._checksums()
+    def note_pull(self, sent: torch.Tensor) -> None:
+        """The model has just got the servers' values, which have these checksums."""
+        self._sent = sent
 
     def note_final_weights(self) -> None:
         """The model has got the run's final weights, which may be newer than the last pull."""
@@ -61,7 +60,7 @@ class WeightGuard:
         """The step ends, and the servers' next values will overwrite the model."""
         if self._sent is None or self._changed:
             return
-        if not torch.equal(self._sent, self._checksums().to(self._sent.device)):
+        if not torch.equal(self._sent, checksums(self._model).to(self._sent.device)):
             self._changed = self._find_changed()
         self._changed = self._changed or self._find_changed_table()
         self._checks_all_rows = False
@@ -99,11 +98,6 @@ class WeightGuard:
             if not table.was_written and table.is_edited():
                 warn(f"the script has changed the table {table.name} by itself, and the run's model lacks that change")
         return _refusal(self._missed) if self._missed else None
-
-    def _checksums(self) -> torch.Tensor:
-        chunks = chunks_of(self._dense, self._model.offsets[self._model.buffer_count :])
-        sums = [_sum_of_bits(_compat.flatten(chunk.pieces)) for chunk in chunks]
-        return torch.stack([one.to(sums[-1].device) for one in sums]) if sums else torch.zeros(0)
 
     def _find_changed(self) -> str | None:
         model, first = self._model, self._model.buffer_count
@@ -147,13 +141,6 @@ class WeightGuard:
             f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer",
         )
         return False
-
-
-def _sum_of_bits(values: torch.Tensor) -> torch.Tensor:
-    """PyTorch converts narrower integers before it sums them, which is a further pass."""
-    size = values.element_size()
-    is_aligned = (len(values) * size) % 8 == 0 and (values.storage_offset() * size) % 8 == 0
-    return values.view(torch.int64 if is_aligned else _INTEGERS[size]).sum()
 
 
 def _refusal(name: str) -> InvalidArgument:

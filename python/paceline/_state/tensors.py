@@ -130,13 +130,10 @@ class Chunk:
         return torch.cat([piece.reshape(-1) for piece in self.pieces])
 
     def split(self, values: torch.Tensor) -> list[torch.Tensor]:
-        return [
-            part.view(piece.shape)
-            for part, piece in zip(values.split([piece.numel() for piece in self.pieces]), self.pieces)
-        ]
+        return _compat.unflatten(values, self.pieces)
 
     def unpack(self, values: torch.Tensor) -> None:
-        _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
+        _compat.copy_alike(self.pieces, self.split(values.to(self.dtype)))
 
 
 def transfer_dtype(dtype: torch.dtype, scale: float) -> torch.dtype:
