@@ -44,7 +44,7 @@ TEST(Ahead, AScriptsHelpersComputeAhead) {
   scenario.speeds = {{.step = milliseconds(400)}};
   scenario.dataset_size = 4800;  // 200 batches.
   run_as_script(scenario, {.positions = 24, .may_count = true, .fixed_share = 0});
-  EXPECT_GT(speedup(run_well(scenario)), 3.4);
+  EXPECT_GT(speedup(run_well(scenario)), 3.7);
 }
 
 TEST(Ahead, OnlyAdamIsDampedAndOnlyIfItsGradientsAreVeryStale) {
@@ -70,6 +70,10 @@ TEST(Ahead, OnlyAdamIsDampedAndOnlyIfItsGradientsAreVeryStale) {
   EXPECT_LT(damping("adamw", milliseconds(140)), 0.8);
   EXPECT_EQ(damping("adamw", milliseconds(25)), 1);
   EXPECT_EQ(damping("sgd", milliseconds(140)), 1);
+}
+
+TEST(Ahead, ALocalNetworkCostsLittleToo) {
+  EXPECT_GT(speedup(run_well(sites("asp", milliseconds(3)))), 3.95);
 }
 
 TEST(Ahead, NobodyComputesAheadWithoutAGainOrAPrediction) {

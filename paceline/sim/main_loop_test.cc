@@ -54,6 +54,11 @@ TEST(MainLoop, HasOnePartOfEachBatchAndKeepsAllWorkersBusy) {
   }
 }
 
+TEST(MainLoop, TheHelpersUseUpTheirLeadAtTheEndOfAnEpoch) {
+  const std::vector<double> slowdowns(4, 1);
+  EXPECT_GT(efficiency(run_well(counting("dssp", slowdowns, {.epochs = 6})), slowdowns), 0.93);
+}
+
 TEST(MainLoop, TrainsThePartsOfItsOnlyHelperWithoutAnotherStep) {
   for (const std::uint64_t reads_ahead : {0U, 4U}) {
     const TestScenario ended =

@@ -43,6 +43,7 @@ Decision DSSP::left(WorkerId id, Time now) {
 void DSSP::end_step(WorkerId id, bool begins_next) {
   Worker& worker = workers_[id];
   if (const auto begun = std::exchange(worker.begun, std::nullopt)) running_.erase(*begun);
+  worker.is_ahead = begins_next;
   if (begins_next) running_[worker.begun.emplace(worker.release)] = id;
   const std::uint64_t oldest = running_.empty() ? releases_ + 1 : running_.begin()->first;
   while (!counted_.empty() && counted_.front().last_release < oldest) {
@@ -56,6 +57,7 @@ bool DSSP::may_start(WorkerId id, Time now) const {
   if (worker.lead <= low_) return true;  // If no step runs, all leads are 0.
   const Worker& oldest = *workers_.find(running_.begin()->second);
   if (worker.lead > high_ || !worker.interval || !oldest.interval) return false;
+  if (oldest.is_ahead) return now - oldest.released < 2 * *oldest.interval;
   // Is the worker's next push closer to the end of the oldest step than the present moment is?
   return oldest.released + *oldest.interval - now > *worker.interval / 2;
 }
@@ -70,7 +72,8 @@ std::string DSSP::explain(WorkerId id, Time now) const {
   if (lead <= low_ || lead > high_) return text;
   if (!oldest.interval) return cat(text, "; nothing predicts that step yet");
   const Time end = oldest.released + *oldest.interval;
-  return cat(text, "; that step is due at ", fixed(to_seconds(end), 3), " s");
+  return cat(text, "; that step is due at ", fixed(to_seconds(end), 3), " s",
+             oldest.is_ahead ? ", and is computed ahead" : "");
 }
 
 void DSSP::release_waiting(Decision& decision, Time now) {

@@ -27,7 +27,9 @@ namespace paceline::sync {
 //     and runs again after each event, for every waiting worker.
 //   - A step is measured from the release to the push, without the time that a worker waits.
 //   - Workers come and go. A worker that returns keeps its lead. A stalled worker leaves too.
-//   - A step that is computed ahead counts from the release whose weights it uses.
+//   - A step that is computed ahead counts from the release whose weights it uses. Its end starts
+//     no new count, because the next step has begun by then. So below `high`, others wait for
+//     it only once it has taken twice its predicted time.
 //
 // Invariants:
 //   (1) no worker is released with a lead above `high`, and none waits with at most `low`;
@@ -51,6 +53,7 @@ class DSSP final : public PolicyBase {
     std::optional<std::uint64_t> begun;  // The release whose weights its running step uses.
     std::optional<Duration> interval;    // Duration of its last step since it joined.
     Step lead = 0;
+    bool is_ahead = false;  // Its running step has begun before its release.
   };
   struct CountedPush {
     WorkerId worker;

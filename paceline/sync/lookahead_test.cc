@@ -39,6 +39,20 @@ TEST(Lookahead, DsspCountsTheLeadFromTheWeightsThatAStepUses) {
   EXPECT_EQ(dssp.step(push_ahead(1, 1)).release, workers({0, 1}));
 }
 
+TEST(Lookahead, DsspWaitsForAStepThatIsComputedAheadOnlyIfItStallsOrAtTheUpperBound) {
+  const auto releases_at = [](std::int64_t at) {
+    DSSP dssp(1, 3);
+    dssp.step(join(0));
+    dssp.step(join(1));
+    dssp.step(push_ahead(1, 0, 100));  // Its next push is due at 200.
+    Step step = 0;
+    while (step < 10 && !dssp.step(push(0, step, at)).release.empty()) ++step;
+    return step;
+  };
+  EXPECT_EQ(releases_at(210), 3U);
+  EXPECT_EQ(releases_at(310), 1U);
+}
+
 TEST(Lookahead, ElasticBspWaitsWithItsBarrierForAStepThatHasBegun) {
   ElasticBSP policy({});
   policy.step(join(0));

@@ -28,11 +28,9 @@ LookaheadChoice::LookaheadChoice(const Parts& parts)
 
 // On the servers' host, a worker waits only for work that needs the same cores as its passes.
 std::uint64_t LookaheadChoice::passes_per_push(WorkerId worker) const {
-  // Of a pass. A shorter exchange is mostly the worker's own copying, which it cannot hide.
-  constexpr double kNoticeableWait = 1.0 / 3;
+  constexpr double kNoticeableWait = 0.05;  // Of a pass.
   constexpr double kJitter = 1.15;
   constexpr double kDistant = 0.01;  // Seconds of a round trip.
-  constexpr double kMaxPasses = 3;
   const bool is_main = parts_.options.stream_unit == StreamUnit::Batches &&
                        worker == parts_.roster.machines().main();
   if (!is_predictable_ || is_main || !parts_.roster.is_remote(worker) ||
@@ -44,7 +42,7 @@ std::uint64_t LookaheadChoice::passes_per_push(WorkerId worker) const {
     return link && link->round_trip > kDistant ? 2 : 0;
   }
   if (wait < kNoticeableWait) return 0;
-  return static_cast<std::uint64_t>(std::min(std::ceil(kJitter * wait), kMaxPasses));
+  return static_cast<std::uint64_t>(std::min(std::ceil(kJitter * wait), double{kMaxPassesPerPush}));
 }
 
 // A script's batch bounds the missing samples. For a C++ model, the run's batch is a superstep.

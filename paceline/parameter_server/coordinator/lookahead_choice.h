@@ -11,6 +11,8 @@ namespace paceline::parameter_server {
 // Decides which workers compute ahead while their push is in flight, and how far (ADR 38).
 class LookaheadChoice {
  public:
+  static constexpr std::uint64_t kMaxPassesPerPush = 3;
+
   // All references outlive the choice.
   struct Parts {
     const CoordinatorOptions& options;

@@ -100,9 +100,11 @@ std::map<WorkerId, Pace> StepCosts::paces_of(std::span<const WorkerId> workers) 
   Pace usual;
   if (!paces.empty())
     usual = {mean(&Pace::overhead), mean(&Pace::per_batch), mean(&Pace::whole_pass)};
-  // A distant worker's first pushes wait for TCP's slow start.
+  // A distant worker's first exchanges wait for TCP's slow start. A guess that is too long costs
+  // nothing, because the main worker then trains whole batches.
+  constexpr double kFirstDelay = 1.5;
   Pace distant = usual;
-  distant.delay = usual.whole_pass / 2;
+  distant.delay = kFirstDelay * usual.whole_pass;
   for (const WorkerId id : workers) {
     const bool computes_ahead = workers_.contains(id) && workers_.at(id).passes > 0;
     paces.try_emplace(id, computes_ahead ? distant : usual);

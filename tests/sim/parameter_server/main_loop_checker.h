@@ -5,6 +5,7 @@
 #include <string>
 
 #include "paceline/base/text.h"
+#include "paceline/parameter_server/coordinator/lookahead_choice.h"
 #include "paceline/parameter_server/coordinator/samples/part_planner.h"
 #include "paceline/sync/registry.h"
 #include "tests/sim/scenario.h"
@@ -21,6 +22,7 @@ class MainLoopChecker {
     const bool is_main_corrupt = scenario.bad_worker && scenario.bad_worker->worker == WorkerId{0};
     is_checked_ = scenario.script && scenario.script->positions > 1 && !is_main_corrupt && policy &&
                   ((*policy)->is_asynchronous() || (*policy)->applies_whole_supersteps());
+    may_compute_ahead_ = policy && (*policy)->is_asynchronous();
   }
 
   void see_new_main() { is_checked_ = false; }
@@ -31,7 +33,8 @@ class MainLoopChecker {
     const ScriptOptions& script = *scenario_.script;
     const std::uint64_t batch = position / script.positions;
     if (!is_main) {
-      const std::uint64_t lead = parameter_server::PartPlanner::kMaxLead + script.reads_ahead;
+      const std::uint64_t lead = parameter_server::PartPlanner::kMaxLead + script.reads_ahead +
+                                 (may_compute_ahead_ ? kMaxPassesAhead : 0);
       if (batch <= steps_ + lead) return {};
       return cat("invariant 22: a script leads the main one by ", batch - steps_, " batches");
     }
@@ -44,8 +47,12 @@ class MainLoopChecker {
   }
 
  private:
+  static constexpr std::uint64_t kMaxPassesAhead =
+      2 * parameter_server::LookaheadChoice::kMaxPassesPerPush - 1;
+
   const TestScenario& scenario_;
   bool is_checked_ = false;
+  bool may_compute_ahead_ = false;
   std::uint64_t steps_ = 0;  // Steps that the main script has begun.
 };
 

@@ -23,6 +23,20 @@ double last_of(const std::map<std::uint64_t, double>& times) {
   return last;
 }
 
+// A helper that leads the main worker is idle for that lead at the end of the epoch. So this factor
+// of the lead falls from 1 to 0 over the last batches.
+double fade_of(std::uint64_t batches_left) {
+  constexpr double kFadingBatches = 6;
+  return std::min(static_cast<double>(batches_left) / kFadingBatches, 1.0);
+}
+
+// Returns the fraction of the main worker's share that the helpers take in addition to their own.
+// `early` counts the steps by which a part would be ready before the main worker needs it. A helper
+// aims to be half a step early, and its size corrects a third of the difference.
+double growth_for(double early, double fade) {
+  return std::clamp((early / fade - 0.5) / 3, -0.2, 1.0);
+}
+
 }  // namespace
 
 std::optional<protocol::Range> PartPlanner::next(WorkerId worker) const {
@@ -111,8 +125,9 @@ std::optional<protocol::Range> PartPlanner::next_hole(WorkerId helper, const Tea
 std::optional<protocol::Range> PartPlanner::next_ahead(WorkerId helper, const Team& team) const {
   const WorkerId main = parts_.main.worker();
   const Helper state = state_of(helper);
-  const std::uint64_t limit =
-      std::min(end_batch(), main_batch() + kMaxLead + parts_.roster.reads_ahead(helper) + 1);
+  const std::uint64_t queued =
+      parts_.roster.reads_ahead(helper) + parts_.leases[helper].passes_ahead;
+  const std::uint64_t limit = std::min(end_batch(), main_batch() + kMaxLead + queued + 1);
   const double share = share_for(helper, team);
   const double step = seconds_for(helper, rounded(share, team), team);
   const double done =
@@ -132,14 +147,17 @@ std::optional<protocol::Range> PartPlanner::next_ahead(WorkerId helper, const Te
     const std::uint64_t head = head_of(batch);
     const double main_begins = std::max(main_is_free, helped[batch]);
     const double alone = head > 0 ? seconds_for(main, head, team) : 0;
-    const bool gets_help = std::ranges::any_of(
-        team.helpers, [&](WorkerId other) { return other != helper && will_reach(other, batch); });
+    const bool gets_help = std::ranges::any_of(team.helpers, [&](WorkerId other) {
+      return other != helper && helpers_.contains(other) && will_reach(other, batch) &&
+             delay_of(other, team) <= main_begins;
+    });
     main_is_free = main_begins + (gets_help ? std::min(alone, team.batch_seconds) : alone);
     if (batch < first || head < 2 * team.grain) continue;
 
-    // A helper aims to be half a step early. Its size corrects a third of the difference.
-    const double slack = main_begins - done;
-    const double growth = std::clamp((slack / team.batch_seconds - 0.5) / 3, -0.2, 1.0);
+    // A lost packet can double an exchange, so a distant helper keeps that time in reserve.
+    const double fade = fade_of(end_batch() - batch);
+    const double slack = main_begins - done - fade * team.paces.at(helper).hidden_exchange;
+    const double growth = growth_for(slack / team.batch_seconds, fade);
     const std::uint64_t wanted = rounded(share * (1 + team.shares.at(main) * growth), team);
     const std::uint64_t count = std::min(wanted, head - team.grain);
     if (2 * count < wanted && batch + 1 < limit) continue;

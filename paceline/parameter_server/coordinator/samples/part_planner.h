@@ -28,7 +28,7 @@ namespace paceline::parameter_server {
 //   (1) only the main worker gets the first position of a batch that it has not begun. So a new
 //       coordinator finds the main worker's next batch in the ledger;
 //   (2) a helper's parts are at most kMaxLead batches ahead of the main worker's, plus those that
-//       it reads ahead;
+//       it reads or computes ahead;
 //   (3) a helper has at most one part of a batch. It leaves out a batch for each hole that breaks
 //       this rule. So its loop's count does not stay ahead of the run.
 class PartPlanner {
