@@ -86,7 +86,7 @@ Async<> Relay::serve_process(Socket socket) {
     const bool stands = co_await offer(link, hello);
     if (stands) co_return start(link);
     link->outside->close();
-    if (link->is_closed) co_return standbys_.close_all();  // The others may be as silent.
+    if (link->is_closed) co_return standbys_.close_all();  // The others may be dead too.
   }
   link->outside = context_.make_socket();
   const Proof wanted{.key = link->peer.key, .token = {}};

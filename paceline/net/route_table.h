@@ -80,7 +80,7 @@ struct GatewayContext {
   }
 };
 
-// Time limit for a new connection to say who it is, and again to say what it wants.
+// Time limit for a new connection to say who it is, and again for a client to say what it wants.
 inline constexpr Duration kOpeningTimeout = std::chrono::seconds(5);
 // Time for which a host's connection may wait for its first packet (standbys.h).
 inline constexpr Duration kStandbyTimeout = std::chrono::minutes(5);

@@ -536,6 +536,7 @@ TEST(TransportContract, StopsInTheMiddleOfEverything) {
     for (std::uint32_t i = 0; i < 4; ++i) {
       const NodeId worker = worker_node(WorkerId{i});
       ASSERT_TRUE(workers[i]->wait_for_event("up server 0"));
+      ASSERT_TRUE(server.wait_for_event("up " + to_string(worker)));
       const Payload payload = random_payload(server.pool, 3'000'000, 1);
       workers[i]->send(kServer, protocol::Initialise{}, payload);
       server.on_loop([&](Transport& t) { t.send(worker, protocol::Initialise{}, payload); });

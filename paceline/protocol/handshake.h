@@ -22,7 +22,8 @@
 //
 // The proof is an HMAC-SHA256 (RFC 2104) over a transcript with fresh nonces of both sides, as in
 // the three-pass authentication of ISO/IEC 9798-4. So the initiator's first frame leaves after one
-// round trip. The seal is an HMAC of the hello alone. It opens nothing, because it can be replayed.
+// round trip. The seal is an HMAC of the hello alone. The seal can be replayed, so it
+// does not authenticate a connection.
 //
 // Invariants:
 //   (1) an acceptor gives no proof before it has seen a seal;

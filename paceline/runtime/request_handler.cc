@@ -22,7 +22,7 @@ using monitoring::Json;
 constexpr int kMaxWaiting = 256;
 constexpr std::size_t kMaxProbes = 64;
 constexpr std::size_t kMaxLongPolls = 32;
-// The next poll takes three round trips to arrive, in which the batching would wait for it.
+// Frames for which a long poll may stay open. Each new poll costs three round trips.
 constexpr int kMaxHeldFrames = 4;
 constexpr Duration kProbeTimeout = std::chrono::seconds(3);
 

@@ -245,6 +245,17 @@ TEST_F(RequestHandlerTest, ALongPollWaitsOnlyWhileTheBatchingIsMissing) {
   EXPECT_THAT(answers, ::testing::ElementsAre(HasSubstr("of 24"), HasSubstr("of 24")));
 }
 
+TEST_F(RequestHandlerTest, ALongPollEndsAfterAFewFrames) {
+  int answers = 0;
+  leader_->handler->take({.text = R"({"ask": "frames", "awaits_batching": true})",
+                          .answer = [&](const std::string&) { ++answers; }});
+  for (int frame = 0; frame < 4; ++frame)
+    leader_->handler->see(monitoring::Frame{.status = {{"phase", "starting"}}});
+  ASSERT_TRUE(ask_for_status(leader_->invitation()));  // The handler has served all earlier calls.
+  leader_.reset();
+  EXPECT_EQ(answers, 1);
+}
+
 TEST(JoinTokenFile, OnlyItsOwnerReadsItAndOtherHostsGetTheOutsideAddress) {
   const auto temporary = os::PrivateFolder::make().value();
   const store::RunFolder folder{temporary->path()};

@@ -20,5 +20,19 @@ TEST(ViewTest, ANoticeNamesTheMachineOfItsSubject) {
   EXPECT_EQ(view_of({laptop}).with_machine("it is out", core::about(WorkerId{0})), "it is out");
 }
 
+TEST(ViewTest, EachWorkerExpectsALinkToTheLeaderAndToEachServer) {
+  cluster::ClusterMap map{.hosts = {{}, {.id = 1, .offer = {.workers = 2}}, {.id = 2}},
+                          .shards = {0, 2}};
+  const auto links_of = [&](HostId self) {
+    View view{.map = std::make_shared<const cluster::ClusterMap>(map)};
+    view.self = self;
+    return view.routes().expected_links;
+  };
+  EXPECT_EQ(links_of(1), (std::vector<HostId>{0, 0, 2, 0, 0, 2}));
+  EXPECT_TRUE(links_of(2).empty());
+  map.engine = core::Engine::Lockstep;
+  EXPECT_EQ(links_of(1), (std::vector<HostId>{0, 0}));
+}
+
 }  // namespace view_test
 }  // namespace paceline::runtime

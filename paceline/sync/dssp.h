@@ -28,7 +28,7 @@ namespace paceline::sync {
 //   - A step is measured from the release to the push, without the time that a worker waits.
 //   - Workers come and go. A worker that returns keeps its lead. A stalled worker leaves too.
 //   - A step that is computed ahead counts from the release whose weights it uses. Its end starts
-//     no new count, because the next step has begun by then. So below `high`, others wait for
+//     no new count, because the next step has begun by then. So up to `high`, others wait for
 //     it only once it has taken twice its predicted time.
 //
 // Invariants:

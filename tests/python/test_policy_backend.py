@@ -259,6 +259,15 @@ def test_what_the_servers_cannot_apply_is_refused(make, sentence):
         ServerOptimizer(FlatModel([model]), make(model))
 
 
+def test_tied_weights_must_be_one_parameter():
+    model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Linear(2, 2))
+    model[1].weight.data = model[0].weight.data
+    with pytest.raises(InvalidArgument, match="0.weight and 1.weight are two parameters in the same memory"):
+        ServerOptimizer(FlatModel([model]), [torch.optim.Adam(model.parameters())])
+    model[1].weight = model[0].weight
+    assert len(ServerOptimizer(FlatModel([model]), [torch.optim.Adam(model.parameters())]).describe()) == 3
+
+
 @pytest.mark.parametrize("kind", [torch.optim.Adam, torch.optim.AdamW])
 def test_each_group_chooses_its_kind_of_weight_decay_also_after_a_restore(kind):
     model = torch.nn.Linear(1, 1)

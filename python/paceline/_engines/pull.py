@@ -15,7 +15,7 @@ _WORD = 8  # Bytes of the integers that a checksum adds.
 
 
 def store(shards: Sequence[torch.Tensor], model: FlatModel) -> torch.Tensor:
-    """Copies the dense tensors into the model. Returns what `checksums` would, without a second pass over the model."""
+    """Copies the dense tensors into the model. Returns their `checksums`, without reading the model again."""
     starts = [0, *itertools.accumulate(map(len, shards))]
     sums: list[torch.Tensor] = []
 

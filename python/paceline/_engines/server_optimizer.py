@@ -97,6 +97,19 @@ class ServerOptimizer:
                 config["momentum"] = float(self._owners[number].defaults["momentum"])
         self._check_tables(self.configs)
         self._check_layers()
+        self._check_shared_memory()
+
+    def _check_shared_memory(self) -> None:
+        """The servers would keep two copies of such weights, and a pull would overwrite one with the other."""
+        owners: dict[tuple[torch.device, int], str] = {}
+        for parameter in filter(torch.Tensor.data_ptr, self._model.parameters):
+            name = self._model.name_of(parameter)
+            if (owner := owners.setdefault((parameter.device, parameter.data_ptr()), name)) != name:
+                raise InvalidArgument(
+                    f"{owner} and {name} are two parameters in the same memory, "
+                    f"but under {advice.SERVER_OPTION} the servers would update them separately",
+                    f"tie them as one parameter, as in `head.weight = embedding.weight`, or {WAY_OUT}",
+                )
 
     def _all_groups(self) -> list[tuple[Optimizer, dict[str, Any]]]:
         return [(optimizer, group) for optimizer in self._optimizers for group in optimizer.param_groups]
