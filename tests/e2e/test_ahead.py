@@ -39,7 +39,7 @@ config = transformers.GPT2Config(vocab_size=16, n_positions=8, n_embd=16, n_laye
 model = transformers.GPT2LMHeadModel(config)
 texts = (torch.randint(16, [1280, 1]) + torch.arange(8)) % 16
 args = transformers.TrainingArguments(
-    "out", per_device_train_batch_size=16, num_train_epochs=2, learning_rate=0.01, save_strategy="no", use_cpu=True
+    "model", per_device_train_batch_size=16, num_train_epochs=2, learning_rate=0.01, save_strategy="no", use_cpu=True
 )
 trainer = transformers.Trainer(model, args, train_dataset=[{"input_ids": text, "labels": text} for text in texts])
 trainer.train()
@@ -59,7 +59,7 @@ def train(hosts, folder, options, arguments, second_seed=0, source=SCRIPT):
     first = hosts.start(0, folder / "0", *opening, *script, PACELINE_JOIN=address, MODEL_SEED="0")
     second = hosts.start(1, folder / "1", PACELINE, "join", address, *script, MODEL_SEED=str(second_seed))
     assert [first.wait(DEADLINE), second.wait(DEADLINE)] == [0, 0], (folder / "0/err").read_text()
-    epochs = [[json.loads(line) for line in (folder / host / "epochs").read_text().splitlines()] for host in "01"]
+    epochs = [[json.loads(line) for line in log.read_text().splitlines()] for log in sorted(folder.glob("*/epochs"))]
     return folder / "0/runs/latest", epochs
 
 
@@ -83,7 +83,7 @@ def test_a_worker_computes_ahead_and_each_epoch_ends_on_the_weights_of_the_serve
 def test_a_trainer_computes_ahead_and_makes_its_steps(hosts, tmp_path):
     hosts.limit(1, megabits=10)
     options = ["--sync", "dssp", "--compression", "float32"]
-    run, ([main], _) = train(hosts, tmp_path, options, [], source=TRAINER_SCRIPT)
+    run, [[main]] = train(hosts, tmp_path, options, [], source=TRAINER_SCRIPT)  # The other script ends in train().
     assert workers_ahead(run) == {1}
     steps, loss = main
     assert steps == 160
