@@ -72,12 +72,8 @@ TEST(Ahead, OnlyAdamIsDampedAndOnlyIfItsGradientsAreVeryStale) {
   EXPECT_EQ(damping("sgd", milliseconds(140)), 1);
 }
 
-TEST(Ahead, ALocalNetworkCostsLittleToo) {
-  EXPECT_GT(speedup(run_well(sites("asp", milliseconds(3)))), 3.95);
-}
-
 TEST(Ahead, NobodyComputesAheadWithoutAGainOrAPrediction) {
-  EXPECT_EQ(run_well(sites("asp", std::chrono::microseconds(200))).passes_ahead, 0U);
+  EXPECT_EQ(run_well(sites("asp", milliseconds(3))).passes_ahead, 0U);
   TestScenario adagrad = sites("asp");
   adagrad.run.optimizer.name = "adagrad";
   EXPECT_EQ(run_well(adagrad).passes_ahead, 0U);

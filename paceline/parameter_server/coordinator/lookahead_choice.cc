@@ -28,7 +28,8 @@ LookaheadChoice::LookaheadChoice(const Parts& parts)
 
 // On the servers' host, a worker waits only for work that needs the same cores as its passes.
 std::uint64_t LookaheadChoice::passes_per_push(WorkerId worker) const {
-  constexpr double kNoticeableWait = 0.05;  // Of a pass.
+  // Of a pass. Computing ahead doubles the staleness, which costs more than a shorter wait does.
+  constexpr double kNoticeableWait = 1.0 / 3;
   constexpr double kJitter = 1.15;
   constexpr double kDistant = 0.01;  // Seconds of a round trip.
   const bool is_main = parts_.options.stream_unit == StreamUnit::Batches &&
