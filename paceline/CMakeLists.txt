@@ -1,7 +1,7 @@
 # The top folder has added base/, the policies and the codes, which also build without the rest.
 # tools/check_layers.py says which folder may use which.
 foreach(folder
-    optim compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store
+    processing optim compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store
     monitoring/report monitoring/dashboard runtime monitoring/server
     trainers/catalog trainers/images trainers/tabular trainers/prepared trainers/eigen trainers/custom
     python_bridge trainers/libtorch launch cli sim experiments)

@@ -11,14 +11,17 @@ import sys
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 ALGORITHMS = {"sync", "optim", "compression"}
-PURE = ALGORITHMS | {"base", "protocol", "core"}
+PURE = ALGORITHMS | {"kernels", "base", "processing", "protocol", "core"}
 LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "monitoring/report", "runtime"}
 # The roles see them only through parameter_server/push/codes.h.
 CODES = {"coding", "parameter_server/push/coded"}
 MAY_INCLUDE = {
-    "base": set(),
+    "kernels": set(),
+    "base": {"kernels"},
+    "processing": {"kernels", "base"},
     "paceline": set(),  # The public header worker.h needs only the standard library.
-    **{folder: {"base"} for folder in ALGORITHMS | {"coding", "protocol"}},
+    **{folder: {"base"} for folder in ("sync", "coding", "protocol")},
+    **{folder: {"kernels", "base", "processing"} for folder in ("optim", "compression")},
     "core": PURE,
     # Neither engine includes the other.
     "parameter_server": PURE,

@@ -16,6 +16,7 @@ PURE = {
     "json": "base",
     "sync": "sync",
     "coding": "coding",
+    "processing": "processing",
     "optim": "optim",
     "compression": "compression",
     "protocol": "protocol",

@@ -11,6 +11,7 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/vector_clones.h"
+#include "paceline/kernels/norms.h"
 
 namespace paceline {
 namespace {
@@ -40,19 +41,9 @@ std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, s
   return max_bits;
 }
 
-// The lanes are independent, so the compiler can use vectors without reordering a sum.
 PACELINE_VECTOR_CLONES
-double add_squares(const float* values, std::size_t size) {
-  constexpr std::size_t kLanes = 64;
-  float lanes[kLanes] = {};
-  std::size_t i = 0;
-  for (; i + kLanes <= size; i += kLanes) {
-    for (std::size_t j = 0; j < kLanes; ++j) lanes[j] += values[i + j] * values[i + j];
-  }
-  double sum = 0;
-  for (; i < size; ++i) sum += static_cast<double>(values[i] * values[i]);
-  for (const float lane : lanes) sum += static_cast<double>(lane);
-  return sum;
+[[gnu::flatten]] double squares_of(const float* values, std::size_t size) {
+  return kernels::add_small_squares(0, values, size);
 }
 
 #ifdef __x86_64__
@@ -78,12 +69,7 @@ bool is_finite(std::span<const float> values) {
 }
 
 double sum_of_squares(std::span<const float> values) {
-  constexpr std::size_t kBlock = 1 << 16;  // A longer sum of floats would lose its small terms.
-  double sum = 0;
-  for (std::size_t i = 0; i < values.size(); i += kBlock) {
-    sum += add_squares(values.data() + i, std::min(kBlock, values.size() - i));
-  }
-  return sum;
+  return squares_of(values.data(), values.size());
 }
 
 bool copy_finite(std::span<const float> from, std::span<float> to) {

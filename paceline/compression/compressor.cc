@@ -13,6 +13,11 @@ namespace {
 
 constexpr std::string_view kNames[] = {"float32", "bf16", "sparse", "int8", "int4", "lowrank"};
 
+using kernels::from_bfloat16;
+using kernels::from_float16;
+using kernels::to_bfloat16;
+using kernels::to_float16;
+
 using Bytes = std::span<const std::byte>;
 
 template <typename T>
@@ -27,32 +32,6 @@ void consume(Bytes& bytes, T* to, std::size_t count) {
   const std::size_t size = std::min(bytes.size(), count * sizeof(T));
   if (size > 0) std::memcpy(to, bytes.data(), size);
   bytes = bytes.subspan(size);
-}
-
-// Rounds to the nearest value, and ties to even. The carry must not turn a NaN into 0.
-inline float nearest_bfloat16(float value) {
-  const std::uint32_t bits = bits_of(value);
-  const std::uint32_t rounded = (bits + 0x7fffU + ((bits >> 16U) & 1U)) & 0xffff0000U;
-  return float_of((bits & 0x7fffffffU) > 0x7f800000U ? 0x7fc00000U : rounded);
-}
-
-// These two follow Fabian Giesen's conversions. Not all of our compilers have _Float16.
-inline std::uint16_t to_float16(float value) {
-  const std::uint32_t size = bits_of(value) & 0x7fffffffU;
-  const std::uint32_t tiny = bits_of(float_of(size) + 0.5F) - bits_of(0.5F);
-  const std::uint32_t normal = (size + 0xc8000fffU + ((size >> 13U) & 1U)) >> 13U;
-  const std::uint32_t large = size > 0x7f800000U ? 0x7e00U : std::min(normal, 0x7c00U);
-  const std::uint32_t is_tiny = size < 0x38800000U ? ~0U : 0;
-  const std::uint32_t sign = (bits_of(value) >> 16U) & 0x8000U;
-  return static_cast<std::uint16_t>(sign | (tiny & is_tiny) | (large & ~is_tiny));
-}
-
-inline float from_float16(std::uint32_t half) {
-  const std::uint32_t size = half & 0x7fffU;
-  const std::uint32_t tiny = bits_of(float_of(bits_of(0.5F) + size) - 0.5F);
-  const std::uint32_t large = (size << 13U) + (size < 0x7c00U ? 0x38000000U : 0x70000000U);
-  const std::uint32_t is_tiny = size < 0x400U ? ~0U : 0;
-  return float_of(((half & 0x8000U) << 16U) | (tiny & is_tiny) | (large & ~is_tiny));
 }
 
 constexpr std::size_t width_of(Precision type) {
@@ -147,7 +126,7 @@ float max_norm(std::span<const float> values) {
 PACELINE_VECTOR_CLONES
 void round_to(Precision type, std::span<float> values) {
   if (type == Precision::BFloat16) {
-    for (float& value : values) value = nearest_bfloat16(value);
+    for (float& value : values) value = from_bfloat16(to_bfloat16(value));
   } else if (type == Precision::Float16) {
     for (float& value : values) value = from_float16(to_float16(value));
   }

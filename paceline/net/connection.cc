@@ -6,7 +6,7 @@
 #include <boost/asio/post.hpp>
 
 #include "paceline/base/text.h"
-#include "paceline/os/shared_memory.h"
+#include "paceline/os/peer_memory.h"
 
 namespace paceline::net {
 namespace {

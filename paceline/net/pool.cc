@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "paceline/base/mutex.h"
+#include "paceline/os/peer_memory.h"
 #include "paceline/os/shared_memory.h"
 #include "paceline/os/spill.h"
 
@@ -18,6 +19,8 @@ namespace {
 // Smallest buffer that comes straight from the system, because malloc may keep what the pool frees.
 constexpr std::size_t kMinMapped = std::size_t{128} << 10U;
 constexpr std::size_t kMinShared = std::size_t{2} << 20U;  // Smaller buffers are cheap to copy.
+// A server has a snapshot or two for each worker of its host, however large the model is.
+constexpr std::size_t kMinCachedBuffers = 32;
 constexpr std::uint64_t kLongestPeriod = 32;
 constexpr std::size_t kSmallest = 256;
 constexpr std::size_t kLargest = std::size_t{1} << 46U;
@@ -64,11 +67,10 @@ struct Pool::Core {
     return memory;
   }
 
-  // Shared memory has no huge pages, so it pays off only if it is used again.
   Memory make(std::size_t size) PACELINE_EXCLUDES(mutex) {
     if (size >= kMinMapped) take_outdated(size);
     Memory memory;
-    if (size >= kMinShared && size <= max_cached_bytes / 4) memory = os::SharedMemory::make(size);
+    if (size >= kMinShared) memory = os::SharedMemory::make(size);
     if (!memory && size >= kMinMapped) memory = os::map_private(size);
     if (!memory) memory = HeapPool().take(size);
     const MutexLock lock(mutex);
@@ -80,7 +82,8 @@ struct Pool::Core {
     const std::size_t size = memory->bytes().size();
     const MutexLock lock(mutex);
     statistics.used_bytes -= size;
-    if (statistics.cached_bytes + size > max_cached_bytes) return;
+    const std::size_t room = size >= kMinShared ? kMinCachedBuffers * size : 0;
+    if (statistics.cached_bytes + size > std::max(max_cached_bytes, room)) return;
     free[size].cached.push_back(std::move(memory));
     statistics.cached_bytes += size;
   }
@@ -171,7 +174,10 @@ std::unique_ptr<Draft> Pool::file_draft(std::size_t size) {
   return os::make_spilling_draft(folder_, size);
 }
 
-void Pool::trim() { core_->take_idle(); }
+void Pool::trim() {
+  core_->take_idle();
+  os::drop_orphaned_mappings();
+}
 
 os::Fd Pool::share(const Buffer& buffer) {
   const auto* const block = dynamic_cast<const Block*>(&buffer);

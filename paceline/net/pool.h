@@ -12,14 +12,15 @@
 namespace paceline::net {
 
 // The pool reuses buffers, because the kernel must clear and map each page of fresh memory. It
-// rounds a size up by at most a quarter. Large buffers lie in shared memory if the pool can cache
-// several of them. The pool is thread-safe, and a buffer may outlive it.
+// rounds a size up by at most a quarter. Large buffers lie in shared memory. The pool is
+// thread-safe, and a buffer may outlive it.
 //
 // A new plan changes the size of all buckets at once. So a large buffer of a new size replaces
 // cached buffers of the sizes that were in use before.
 class Pool final : public BufferPool {
  public:
-  // The pool caches at most max_cached_bytes, and returns further memory to the system.
+  // The pool caches max_cached_bytes, or 32 large buffers if that is more. It returns further
+  // memory to the system.
   explicit Pool(std::size_t max_cached_bytes = std::size_t{1} << 30U);
   ~Pool() override;
 

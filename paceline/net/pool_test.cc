@@ -12,6 +12,7 @@
 #include <sys/mman.h>
 
 #include "paceline/base/random.h"
+#include "paceline/os/peer_memory.h"
 #include "paceline/os/shared_memory.h"
 
 namespace paceline::net {

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 
 #include "paceline/base/text.h"
+#include "paceline/os/peer_memory.h"
 
 namespace paceline::os {
 namespace {
@@ -26,11 +27,12 @@ std::span<std::byte> map_memory(const Fd& file, std::size_t size, int sharing) {
   return {static_cast<std::byte*>(memory), size};
 }
 
-class Mapping final : public Buffer {
- public:
-  using Buffer::Buffer;
-  ~Mapping() override { munmap(bytes().data(), bytes().size()); }
-};
+// The owner holds such a lock on the whole file. It is independent of the readers' locks.
+struct flock record_lock(int type) {
+  struct flock lock {};
+  lock.l_type = static_cast<short>(type);
+  return lock;
+}
 
 class PrivateMemory final : public Buffer {
  public:
@@ -68,7 +70,11 @@ std::unique_ptr<SharedMemory> SharedMemory::make(std::size_t size) {
   if (fcntl(memory->file_.get(), F_ADD_SEALS, kSeals) != 0) return nullptr;
   // A sandbox that emulates Linux may ignore locks. We would then overwrite what a peer reads.
   const Result<Payload> trial = map_shared(memory->share(), size);
-  return trial && memory->has_readers() ? std::move(memory) : nullptr;
+  if (!trial || !memory->has_readers()) return nullptr;
+  // Without this lock, readers only keep no mappings.
+  struct flock owner = record_lock(F_RDLCK);
+  static_cast<void>(fcntl(memory->file_.get(), F_OFD_SETLK, &owner));
+  return memory;
 }
 
 SharedMemory::SharedMemory(std::span<std::byte> bytes, Fd file)
@@ -78,7 +84,7 @@ SharedMemory::~SharedMemory() { munmap(bytes().data(), bytes().size()); }
 
 Fd SharedMemory::share() const {
   // The file is opened again, because a duplicate would share its lock with our own descriptor.
-  Fd handle(open(cat("/proc/self/fd/", file_.get()).c_str(), O_RDONLY | O_CLOEXEC));
+  Fd handle = reopen(file_);
   if (flock(handle.get(), LOCK_SH | LOCK_NB) != 0) handle.reset();
   return handle;
 }
@@ -96,24 +102,13 @@ MutablePayload map_private(std::size_t size) {
   return std::make_shared<PrivateMemory>(bytes);
 }
 
-Result<Payload> map_shared(const Fd& handle, std::size_t size) {
-  // A read beyond the file's end would raise SIGBUS.
-  const int seals = fcntl(handle.get(), F_GET_SEALS);
-  struct stat status {};
-  if (seals < 0 || (seals & F_SEAL_SHRINK) == 0 || fstat(handle.get(), &status) != 0 ||
-      std::cmp_less(status.st_size, size)) {
-    return fail(
-        Code::Corruption,
-        cat("a payload of ", size, " bytes without its shared memory (is `ulimit -n` too low?)"));
-  }
-  // The mapping is private, because older kernels refuse to share a file that is sealed against
-  // writes.
-  const std::span<std::byte> bytes = map_memory(handle, size, MAP_PRIVATE);
-  if (bytes.empty())
-    return fail(Code::Refused, cat("a payload of ", size, " bytes that cannot be mapped"));
-  // Otherwise the forks of a DataLoader would hold the lock for as long as they live.
-  static_cast<void>(madvise(bytes.data(), size, MADV_DONTFORK));
-  return std::make_shared<Mapping>(bytes);
+Fd reopen(const Fd& handle) {
+  return Fd(open(cat("/proc/self/fd/", handle.get()).c_str(), O_RDONLY | O_CLOEXEC));
+}
+
+bool has_owner(const Fd& file) {
+  struct flock lock = record_lock(F_WRLCK);
+  return fcntl(file.get(), F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
 }  // namespace paceline::os

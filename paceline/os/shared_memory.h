@@ -5,7 +5,6 @@
 #include <span>
 
 #include "paceline/base/bytes.h"
-#include "paceline/base/result.h"
 #include "paceline/os/fd.h"
 
 namespace paceline::os {
@@ -14,6 +13,7 @@ namespace paceline::os {
 //
 // A handle is a file descriptor that holds a shared lock on the memory's file. The kernel releases
 // the lock when the reader unmaps the memory or dies, so no message has to release it.
+// peer_memory.h has the reader's side.
 class SharedMemory final : public Buffer {
  public:
   // Returns null if the system refuses, or if few file descriptors are left.
@@ -39,8 +39,10 @@ MutablePayload map_private(std::size_t size);
 // a large one.
 void unmap(std::span<std::byte> bytes);
 
-// Maps the first `size` bytes of a peer's memory. It returns Corruption if the handle is not shared
-// memory, is too small or could shrink. It returns Refused if the system cannot map it.
-Result<Payload> map_shared(const Fd& handle, std::size_t size);
+// Opens a handle's memory again, without the handle's lock. The result is closed if the system
+// refuses.
+Fd reopen(const Fd& handle);
+// Says whether the memory's SharedMemory still exists. It is false if the system cannot tell.
+bool has_owner(const Fd& file);
 
 }  // namespace paceline::os

@@ -12,6 +12,7 @@
 #include "paceline/base/text.h"
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/net/gateway.h"
+#include "paceline/os/cores.h"
 #include "paceline/os/events.h"
 #include "paceline/os/file.h"
 #include "paceline/os/machine.h"
@@ -116,6 +117,9 @@ Status RunProcess::begin() {
   if (!config) return fail(config.error());
   config_ = std::move(*config);
   pool_.spill_to(folder().path.string());
+  const unsigned servers = config_.is_lockstep() ? 1 : config_.cluster.servers;
+  live_processor().set_threads(
+      processor_threads(self_.role, {os::usable_cores(), job_.workers, servers}));
   loop_.emplace(net::EventLoop::Clock::time_point(std::chrono::nanoseconds(job_.epoch)));
   return {};
 }

@@ -16,6 +16,7 @@
 #include "paceline/runtime/driver.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/role_process.h"
+#include "paceline/runtime/threaded_processor.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
@@ -89,6 +90,7 @@ class RunProcess {
   const store::RunSpec& config() const { return config_; }
   store::RunFolder folder() const { return folder_.now(); }
   BufferPool& pool() { return pool_; }
+  processing::Processor& processor() { return live_processor(); }
   HostNames names() PACELINE_EXCLUDES(mutex_);  // Any thread may call this.
 
   Time now() const { return loop_->now(); }  // Any thread may call this.

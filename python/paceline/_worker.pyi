@@ -24,6 +24,32 @@ class StateBuffer:
 
     def readinto(self, data: memoryview, /) -> int: ...
 
+class HostTensors:
+    """
+    Views of tensors in the host's memory. Each method passes over them once, skips `others`, and returns the checksum of each tensor's bits.
+    """
+
+    def __init__(self, tensors: list, offsets: Sequence[int]) -> None:
+        """
+        Tensor i begins at `offsets[i]` of a flat vector. None stands for zeros up to the next offset.
+        """
+
+    @property
+    def others(self) -> list[int]:
+        """Positions of the tensors that are on a device, sparse or strided."""
+
+    def gather(self, vectors: Sequence[Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]], factor: float = 1.0) -> list[int]:
+        """
+        Writes the tensors times `factor` to the flat vector, which has these parts.
+        """
+
+    def scatter(self, vectors: Sequence[Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]], factor: float = 1.0) -> list[int]:
+        """
+        Writes the flat vector times `factor` to the tensors. Their version counters stay.
+        """
+
+    def checksums(self) -> list[int]: ...
+
 class Stop:
     """Why the run has ended for this worker."""
 

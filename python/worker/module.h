@@ -27,6 +27,7 @@ namespace nb = nanobind;
 using namespace nb::literals;
 
 void bind_state_buffer(nb::module_& module);
+void bind_host_tensors(nb::module_& module);
 void bind_process(nb::module_& module);
 void bind_checkpoint(nb::module_& module);
 void bind_sparse(nb::module_& module);

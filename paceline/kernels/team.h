@@ -1,0 +1,123 @@
+#pragma once
+
+#include <bit>
+#include <cmath>
+#include <cstddef>
+#include <cstdint>
+#include <cstring>
+
+#ifdef __x86_64__
+#include <xmmintrin.h>
+#endif
+
+// The primitives in which all kernels are written (ADR 39). No other header of this folder includes
+// anything from outside it, so another kind of processor replaces only this file.
+//
+// A kernel is a struct whose call operator computes one block. A *team* runs that operator. On the
+// CPU a team is one thread with its vector lanes. On a GPU it is a thread block, all of whose
+// threads run the operator. So a kernel writes memory only within the bodies of the loops below.
+namespace paceline::kernels {
+
+using Byte = std::uint8_t;
+using Half = std::uint16_t;
+using Word = std::uint32_t;
+using Index = std::size_t;
+
+using std::bit_cast;
+using std::memcpy;
+using std::sqrt;
+
+// Floats that pass through all stages of a kernel together, so that they stay in the L1 cache.
+inline constexpr Index kStrip = 1024;
+
+// Eight lanes that do the same work. A thread computes one of kLaneGroups parts of them.
+using FloatLanes = float __attribute__((vector_size(32)));
+using WordLanes = Word __attribute__((vector_size(32)));
+inline constexpr Index kLaneGroups = 1;
+
+// Runs body(i) for all i below `count`, in any order. A body has no loops and no arrays.
+template <typename Body>
+void for_values(Index count, const Body& body) {
+#ifndef __clang__
+#pragma GCC ivdep
+#endif
+  for (Index i = 0; i < count; ++i) body(i);
+}
+
+// Does the same for larger bodies. One thread runs each body, which may call no team function.
+template <typename Body>
+void for_tasks(Index count, const Body& body) {
+  for (Index i = 0; i < count; ++i) body(i);
+}
+
+// Adds term(i) for all i below `count`, on one thread. The order is fixed: term i goes to the
+// partial sum i % 32, and a tree adds these. So vectors of any width give the same bits.
+template <typename Term>
+float thread_sum(Index count, const Term& term) {
+  constexpr Index kWidth = 32;
+  float sums[kWidth] = {};
+  Index at = 0;
+  for (; at + kWidth <= count; at += kWidth) {
+    for (Index i = 0; i < kWidth; ++i) sums[i] += term(at + i);
+  }
+  for (Index i = 0; at + i < count; ++i) sums[i] += term(at + i);
+  for (Index i = 0; i < 16; ++i) sums[i] += sums[i + 16];
+  for (Index i = 0; i < 8; ++i) sums[i] += sums[i + 8];
+  for (Index i = 0; i < 4; ++i) sums[i] += sums[i + 4];
+  return (sums[0] + sums[2]) + (sums[1] + sums[3]);
+}
+
+template <typename Term>
+Word thread_max(Index count, const Term& term) {
+  Word largest = 0;
+  for (Index i = 0; i < count; ++i) {
+    const Word value = term(i);
+    largest = value > largest ? value : largest;
+  }
+  return largest;
+}
+
+// The team's reductions give all its threads the result that one thread would find.
+template <typename Term>
+float team_sum(Index count, const Term& term) {
+  return thread_sum(count, term);
+}
+
+template <typename Term>
+Word team_max(Index count, const Term& term) {
+  return thread_max(count, term);
+}
+
+// The sum wraps around.
+template <typename Term>
+Word team_word_sum(Index count, const Term& term) {
+  Word sum = 0;
+  for (Index i = 0; i < count; ++i) sum += term(i);
+  return sum;
+}
+
+// Copies floats that this team will not read again. With `streams` they bypass the caches, which
+// would first read the old values.
+inline void team_copy(const float* from, float* to, Index count, [[maybe_unused]] bool streams) {
+  Index done = 0;
+#ifdef __x86_64__
+  constexpr Index kLine = 16;  // floats
+  if (streams && count >= 2 * kLine) {
+    done = -reinterpret_cast<std::uintptr_t>(to) / sizeof(float) % kLine;
+    memcpy(to, from, done * sizeof(float));
+    for (; done + kLine <= count; done += kLine) {
+      for (Index i = done; i < done + kLine; i += 4) _mm_stream_ps(to + i, _mm_loadu_ps(from + i));
+    }
+  }
+#endif
+  if (done < count) memcpy(to + done, from + done, (count - done) * sizeof(float));
+}
+
+// A processor calls this after each block. Other threads then see the streamed floats.
+inline void end_block() {
+#ifdef __x86_64__
+  _mm_sfence();
+#endif
+}
+
+}  // namespace paceline::kernels

@@ -1,0 +1,167 @@
+#pragma once
+
+#include "paceline/kernels/norms.h"
+
+// These kernels move a script's tensors into a flat vector of float32, and back.
+namespace paceline::kernels {
+
+enum class Element : Word { Float32, Float64, BFloat16, Float16 };
+
+// One block: consecutive values of a tensor, and their place in the vector.
+struct Slice {
+  void* tensor;  // Its first value. Null stands for zeros.
+  Element element;
+  Index first;  // Index of the slice's first value in the tensor.
+  Index count;
+  float* flat;
+};
+
+// What a pass has learned about a slice. The digests of a tensor's slices add up.
+struct Digest {
+  Word checksum = 0;   // Of the tensor's bits. It changes if one value changes or moves.
+  double squares = 0;  // Of the gathered floats. It is finite if they all are.
+};
+
+// Each format converts a stored value from and to float32, and folds its bits into a word.
+struct Float32Format {
+  using Stored = float;
+  static float widen(float value) { return value; }
+  static float narrow(float value) { return value; }
+  static Word fold(float value) { return bits_of(value); }
+};
+
+struct Float64Format {
+  using Stored = double;
+  static float widen(double value) { return static_cast<float>(value); }
+  static double narrow(float value) { return static_cast<double>(value); }
+  static Word fold(double value) {
+    const auto bits = bit_cast<unsigned long long>(value);
+    return static_cast<Word>(bits ^ (bits >> 32U));
+  }
+};
+
+struct BFloat16Format {
+  using Stored = Half;
+  static float widen(Half value) { return from_bfloat16(value); }
+  static Half narrow(float value) { return to_bfloat16(value); }
+  static Word fold(Half value) { return value; }
+};
+
+struct Float16Format : BFloat16Format {
+  static float widen(Half value) { return from_float16(value); }
+  static Half narrow(float value) { return to_float16(value); }
+};
+
+template <typename Visit>
+void visit_format(Element element, const Visit& visit) {
+  switch (element) {
+    case Element::Float32:
+      return visit(Float32Format{});
+    case Element::Float64:
+      return visit(Float64Format{});
+    case Element::BFloat16:
+      return visit(BFloat16Format{});
+    case Element::Float16:
+      return visit(Float16Format{});
+  }
+}
+
+// `values` begins at index `first` of its tensor. The shift keeps two changes of sign from
+// cancelling each other, and each index has its own odd factor.
+template <typename Format>
+Word checksum_of(const typename Format::Stored* values, Index first, Index count) {
+  const Word first_factor = 2 * static_cast<Word>(first) + 1;
+  return team_word_sum(count, [=](Index i) {
+    const Word bits = Format::fold(values[i]);
+    return (bits ^ (bits >> 15U)) * (first_factor + 2 * static_cast<Word>(i));
+  });
+}
+
+// Converts and scales tensors into the vector, and takes their digests. It needs kStrip floats of
+// scratch memory.
+struct Gather {
+  const Slice* slices;
+  Digest* digests;
+  float factor;
+  bool streams;
+
+  void operator()(Index block, float* scratch) const {
+    visit_format(slices[block].element, [&](auto format) { run(format, block, scratch); });
+  }
+
+  template <typename Format>
+  void run(Format, Index block, float* scratch) const {
+    const Slice slice = slices[block];
+    const float scale = factor;
+    Digest digest;
+    for (Index at = 0; at < slice.count; at += kStrip) {
+      const Index count = min(kStrip, slice.count - at);
+      if (slice.tensor == nullptr) {
+        for_values(count, [=](Index i) { scratch[i] = 0; });
+      } else {
+        const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
+        for_values(count, [=](Index i) { scratch[i] = Format::widen(values[i]) * scale; });
+        digest.checksum += checksum_of<Format>(values, slice.first + at, count);
+        digest.squares = add_squares(digest.squares, scratch, count);
+      }
+      team_copy(scratch, slice.flat + at, count, streams);
+    }
+    for_tasks(1, [&](Index) { digests[block] = digest; });
+  }
+};
+
+// Scales and converts the vector into tensors, and takes the checksums of their new values. It
+// needs kStrip floats of scratch memory.
+struct Scatter {
+  const Slice* slices;
+  Digest* digests;
+  float factor;
+  bool streams;
+
+  void operator()(Index block, float* scratch) const {
+    visit_format(slices[block].element, [&](auto format) { run(format, block, scratch); });
+  }
+
+  template <typename Format>
+  void run(Format, Index block, float* scratch) const {
+    using Stored = typename Format::Stored;
+    const Slice slice = slices[block];
+    const float scale = factor;
+    Digest digest;
+    for (Index at = 0; slice.tensor != nullptr && at < slice.count; at += kStrip) {
+      const Index count = min(kStrip, slice.count - at);
+      const float* const flat = slice.flat + at;
+      Stored* values = static_cast<Stored*>(slice.tensor) + slice.first + at;
+      if constexpr (sizeof(Stored) == sizeof(float)) {
+        for_values(count, [=](Index i) { scratch[i] = flat[i] * scale; });
+        team_copy(scratch, values, count, streams);
+        values = scratch;
+      } else {
+        for_values(count, [=](Index i) { values[i] = Format::narrow(flat[i] * scale); });
+      }
+      digest.checksum += checksum_of<Format>(values, slice.first + at, count);
+    }
+    for_tasks(1, [&](Index) { digests[block] = digest; });
+  }
+};
+
+// Takes only the checksums. It does not use the vector.
+struct Checksum {
+  const Slice* slices;
+  Digest* digests;
+
+  void operator()(Index block, float*) const {
+    visit_format(slices[block].element, [&](auto format) { run(format, block); });
+  }
+
+  template <typename Format>
+  void run(Format, Index block) const {
+    const Slice slice = slices[block];
+    if (slice.tensor == nullptr) return;
+    const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first;
+    const Word checksum = checksum_of<Format>(values, slice.first, slice.count);
+    for_tasks(1, [&](Index) { digests[block].checksum = checksum; });
+  }
+};
+
+}  // namespace paceline::kernels

@@ -1,0 +1,47 @@
+#include "paceline/processing/processor.h"
+
+#include <algorithm>
+
+#include "paceline/base/check.h"
+#include "paceline/kernels/vectors.h"
+
+namespace paceline::processing {
+
+Vector SerialProcessor::allocate(std::size_t floats) {
+  Vector vector(HeapPool().take(floats * sizeof(float)));
+  std::ranges::fill(vector.span(), 0.0F);
+  return vector;
+}
+
+void SerialProcessor::run_code(const CpuCode& code, const void* kernel, const Launch& launch) {
+  const BlockFunction run_block = choose(code);
+  float* const scratch = scratch_of_thread(launch.scratch_floats);
+  for (std::size_t block = 0; block < launch.blocks; ++block) run_block(kernel, block, scratch);
+}
+
+float* SerialProcessor::scratch_of_thread(std::size_t floats) {
+  thread_local Vector scratch;
+  if (scratch.size() < floats) scratch = Vector(HeapPool().take(floats * sizeof(float)));
+  return scratch.data();
+}
+
+Processor& serial_processor() {
+  static SerialProcessor& processor = *new SerialProcessor;  // Threads may outlive main().
+  return processor;
+}
+
+Launch launch_over(std::size_t floats) {
+  return {kernels::count_groups(floats, kernels::kBlockFloats), floats};
+}
+
+void copy(Processor& processor, std::span<const float> from, std::span<float> to) {
+  PACELINE_CHECK(from.size() == to.size(), "a place for each value");
+  processor.run(kernels::Copy{from.data(), to.data(), to.size(), should_stream(to.size())},
+                launch_over(to.size()));
+}
+
+void fill(Processor& processor, std::span<float> values, float value) {
+  processor.run(kernels::Fill{values.data(), values.size(), value}, launch_over(values.size()));
+}
+
+}  // namespace paceline::processing

@@ -1,0 +1,97 @@
+#pragma once
+
+#include <cstddef>
+#include <span>
+#include <utility>
+
+#include "paceline/base/bytes.h"
+#include "paceline/base/instruction_set.h"
+
+// A processor owns the large vectors of the data plane, and runs the kernels over them (ADR 39).
+// A role gets one as it gets its pool of payloads, and so stays free of threads.
+namespace paceline::processing {
+
+// Floats in a processor's memory. They live as long as this handle.
+class Vector {
+ public:
+  Vector() = default;
+  explicit Vector(MutablePayload memory) : memory_(std::move(memory)) {}
+  Vector(Vector&&) noexcept = default;
+  Vector& operator=(Vector&&) noexcept = default;
+
+  std::span<float> span() { return floats(memory_); }
+  std::span<const float> span() const { return floats(memory_); }
+  float* data() { return span().data(); }
+  std::size_t size() const { return span().size(); }
+
+ private:
+  MutablePayload memory_;
+};
+
+struct Launch {
+  std::size_t blocks = 0;
+  std::size_t floats = 0;          // Values in all blocks. They tell whether threads pay off.
+  std::size_t scratch_floats = 0;  // For each team.
+};
+
+// The launch of a kernel of kernels/vectors.h.
+Launch launch_over(std::size_t floats);
+
+// Whether an output of this size should bypass the caches.
+constexpr bool should_stream(std::size_t floats) { return floats >= (std::size_t{1} << 20U); }
+
+// A kernel's machine code for the CPU. cpu_code.cc lists the kernels.
+using BlockFunction = void (*)(const void* kernel, std::size_t block, float* scratch);
+struct CpuCode {
+  BlockFunction baseline;
+  BlockFunction avx2;  // The memory is the limit, so wider vectors have no code of their own.
+};
+template <typename Kernel>
+const CpuCode& cpu_code();
+
+// Invariant: a kernel gives the same bits on every processor, because its blocks are independent
+// and the caller has cut them. Several threads may use a processor at the same time.
+class Processor {
+ public:
+  virtual ~Processor() = default;
+
+  // Returns zeros. Throws std::bad_alloc if the machine has too little memory.
+  virtual Vector allocate(std::size_t floats) = 0;
+
+  // Returns when all blocks have run.
+  template <typename Kernel>
+  void run(const Kernel& kernel, const Launch& launch) {
+    if (launch.blocks > 0) run_code(cpu_code<Kernel>(), &kernel, launch);
+  }
+
+ private:
+  virtual void run_code(const CpuCode& code, const void* kernel, const Launch& launch) = 0;
+};
+
+// Runs all blocks on the calling thread.
+class SerialProcessor : public Processor {
+ public:
+  explicit SerialProcessor(InstructionSet set = supported_instruction_sets().back()) : set_(set) {}
+
+  Vector allocate(std::size_t floats) override;
+
+ protected:
+  void run_code(const CpuCode& code, const void* kernel, const Launch& launch) override;
+  BlockFunction choose(const CpuCode& code) const {
+    return set_ == InstructionSet::Baseline ? code.baseline : code.avx2;
+  }
+  // Returns the calling thread's scratch memory, which lasts until its next call.
+  static float* scratch_of_thread(std::size_t floats);
+
+ private:
+  InstructionSet set_;
+};
+
+// The processor of the simulator and of the tests.
+Processor& serial_processor();
+
+// Both spans have the same size, and do not overlap.
+void copy(Processor& processor, std::span<const float> from, std::span<float> to);
+void fill(Processor& processor, std::span<float> values, float value);
+
+}  // namespace paceline::processing

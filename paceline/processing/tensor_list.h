@@ -1,0 +1,37 @@
+#pragma once
+
+#include <cstddef>
+#include <span>
+#include <vector>
+
+#include "paceline/kernels/tensors.h"
+#include "paceline/processing/processor.h"
+
+// Moves a list of tensors into a flat vector of float32, and back, in one pass each.
+namespace paceline::processing {
+
+// A contiguous tensor, and its place in the flat vector.
+struct TensorView {
+  void* values = nullptr;  // Null stands for zeros in gather(). The other functions skip it.
+  kernels::Element element = kernels::Element::Float32;
+  std::size_t offset = 0;
+  std::size_t count = 0;
+};
+
+// The parts of a flat vector, in order.
+using FlatVector = std::span<const std::span<float>>;
+
+bool fits(std::span<const TensorView> tensors, FlatVector flat);
+
+// Each function returns a digest for each tensor. The tensors must fit the vector.
+
+// Writes each tensor times `factor` to its place.
+std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
+                                    FlatVector flat, float factor = 1);
+// Writes its place times `factor` to each tensor. The digests have only the new checksums.
+std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
+                                     FlatVector flat, float factor = 1);
+// The digests have only the checksums.
+std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors);
+
+}  // namespace paceline::processing

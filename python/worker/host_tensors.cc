@@ -1,0 +1,114 @@
+#include "python/worker/host_tensors.h"
+
+#include "paceline/runtime/threaded_processor.h"
+
+namespace paceline::python {
+namespace {
+
+using DlTensor = nb::dlpack::dltensor;
+using kernels::Element;
+
+std::optional<Element> element_of(nb::dlpack::dtype type) {
+  const auto code = static_cast<nb::dlpack::dtype_code>(type.code);
+  if (code == nb::dlpack::dtype_code::Bfloat && type.bits == 16) return Element::BFloat16;
+  if (code != nb::dlpack::dtype_code::Float) return std::nullopt;
+  if (type.bits == 16) return Element::Float16;
+  if (type.bits == 32) return Element::Float32;
+  if (type.bits == 64) return Element::Float64;
+  return std::nullopt;
+}
+
+// A tensor subclass without memory of its own has no data.
+std::optional<processing::TensorView> view_of(const DlTensor& tensor, std::size_t offset) {
+  const std::optional<Element> element = element_of(tensor.dtype);
+  if (!element || tensor.device.device_type != nb::device::cpu::value || tensor.data == nullptr)
+    return std::nullopt;
+  std::int64_t count = 1;
+  for (int axis = tensor.ndim - 1; axis >= 0; --axis) {
+    if (tensor.strides != nullptr && tensor.shape[axis] > 1 && tensor.strides[axis] != count)
+      return std::nullopt;
+    count *= tensor.shape[axis];
+  }
+  return processing::TensorView{static_cast<std::byte*>(tensor.data) + tensor.byte_offset, *element,
+                                offset, static_cast<std::size_t>(count)};
+}
+
+// Returns an invalid object if PyTorch cannot export the tensor.
+nb::object capsule_of(nb::handle tensor) {
+  static const nb::handle to_dlpack =  // NOLINT(readability-identifier-naming)
+      nb::object(nb::module_::import_("torch.utils.dlpack").attr("to_dlpack")).release();
+  static const nb::handle is_cpu =  // NOLINT(readability-identifier-naming)
+      PyUnicode_InternFromString("is_cpu");
+  if (!tensor.attr(is_cpu).is(Py_True)) return {};
+  try {
+    return to_dlpack(tensor);
+  } catch (const nb::python_error& error) {
+    if (!error.matches(PyExc_Exception)) throw;
+    return {};
+  }
+}
+
+using Pass = std::vector<kernels::Digest> (*)(processing::Processor&,
+                                              std::span<const processing::TensorView>,
+                                              processing::FlatVector, float);
+
+template <Pass RunPass>
+std::vector<kernels::Word> run_pass(const HostTensors& self, const std::vector<Floats>& vectors,
+                                    float factor) {
+  std::vector<std::span<float>> flat;
+  flat.reserve(vectors.size());
+  for (const Floats& vector : vectors) flat.push_back(floats_in(vector));
+  if (!processing::fits(self.views(), flat)) throw nb::value_error("a tensor exceeds the vector");
+  const ReleasedGil released;
+  return checksums_in(RunPass(runtime::live_processor(), self.views(), flat, factor));
+}
+
+}  // namespace
+
+HostTensors::HostTensors(const nb::list& tensors, const std::vector<std::size_t>& offsets) {
+  for (const nb::handle tensor : tensors) {
+    const std::size_t position = views_.size();
+    const std::size_t offset = offsets.at(position);
+    if (tensor.is_none()) {
+      views_.push_back({.offset = offset, .count = offsets.at(position + 1) - offset});
+      continue;
+    }
+    const nb::object& capsule = capsules_.emplace_back(capsule_of(tensor));
+    const void* const exported =
+        capsule.is_valid() ? nb::borrow<nb::capsule>(capsule).data("dltensor") : nullptr;
+    const auto view = exported != nullptr ? view_of(*static_cast<const DlTensor*>(exported), offset)
+                                          : std::nullopt;
+    views_.push_back(view.value_or(processing::TensorView{}));
+    if (!view) others_.push_back(position);
+  }
+}
+
+std::vector<kernels::Word> checksums_in(std::span<const kernels::Digest> digests) {
+  std::vector<kernels::Word> sums;
+  sums.reserve(digests.size());
+  for (const kernels::Digest& digest : digests) sums.push_back(digest.checksum);
+  return sums;
+}
+
+void bind_host_tensors(nb::module_& module) {
+  nb::class_<HostTensors>(module, "HostTensors",
+                          "Views of tensors in the host's memory. Each method passes over them "
+                          "once, skips `others`, and returns the checksum of each tensor's bits.")
+      .def(nb::init<const nb::list&, const std::vector<std::size_t>&>(), "tensors"_a, "offsets"_a,
+           "Tensor i begins at `offsets[i]` of a flat vector. None stands for zeros up to the next "
+           "offset.")
+      .def_prop_ro("others", &HostTensors::others,
+                   "Positions of the tensors that are on a device, sparse or strided.")
+      .def("gather", run_pass<processing::gather>, "vectors"_a, "factor"_a = 1.0,
+           "Writes the tensors times `factor` to the flat vector, which has these parts.")
+      .def("scatter", run_pass<processing::scatter>, "vectors"_a, "factor"_a = 1.0,
+           "Writes the flat vector times `factor` to the tensors. Their version counters stay.")
+      .def(
+          "checksums",
+          [](const HostTensors& self) {
+            return checksums_in(processing::checksums(runtime::live_processor(), self.views()));
+          },
+          kNoGil);
+}
+
+}  // namespace paceline::python

@@ -1,0 +1,33 @@
+#pragma once
+
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/processing/tensor_list.h"
+#include "python/worker/module.h"
+
+namespace paceline::python {
+
+// Views a list of tensors through DLPack, so that one kernel can pass over all of them. It keeps
+// their memory alive. The constructor and the destructor need the GIL.
+class HostTensors {
+ public:
+  // Tensor i begins at offsets[i] of a flat vector. None stands for zeros up to offsets[i + 1].
+  HostTensors(const nb::list& tensors, const std::vector<std::size_t>& offsets);
+
+  // There is one view for each tensor. Those of others() are empty.
+  std::span<const processing::TensorView> views() const { return views_; }
+  // Returns the positions of the tensors that no kernel can read: those on a device, the sparse and
+  // the strided ones, and those of other types.
+  const std::vector<std::size_t>& others() const { return others_; }
+
+ private:
+  std::vector<nb::object> capsules_;
+  std::vector<processing::TensorView> views_;
+  std::vector<std::size_t> others_;
+};
+
+std::vector<kernels::Word> checksums_in(std::span<const kernels::Digest> digests);
+
+}  // namespace paceline::python
