@@ -13,11 +13,14 @@
 // BFloat16 loses nothing. A block of 16-bit values takes 16 bits for each, and a block of zeros
 // takes none. Any other block stays in float32.
 //
-// Sparse has functions of its own, in sparse.h. Int8 and Int4 are in quantizer.h, and LowRank
-// is in low_rank.h.
+// Sparse has functions of its own, in sparse.h. Int8 and Int4 are in kernels/quantizer.h, and
+// LowRank is in kernels/low_rank.h.
 namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
+
+// The choice of a run for a slow link. docs/explanation/quantization.md has the measurements.
+inline constexpr Compression kDefaultQuantization = Compression::Int4;
 
 // The type of a block's values. It is the block's first byte.
 enum class Precision : std::uint8_t { Zero, Float16, BFloat16, Float32 };

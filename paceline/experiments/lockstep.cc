@@ -116,7 +116,7 @@ class SourceLearner final : public sim::lockstep::Learner {
     optimizer_.begin(static_cast<float>(optim::lr_at(run_.schedule, run_.lr, done)), 1);
     const std::span<float> weights = std::span(model.values).first(part_.size());
     std::ranges::copy(weights, part_.begin());
-    optimizer_.move(0, weights, gradient.first(part_.size()));
+    optimizer_.move(0, weights, optim::Mean(gradient.first(part_.size())));
     compression::subtract(weights, part_);
     const double change = std::sqrt(sum_of_squares(part_) / static_cast<double>(part_.size()));
     sim::lockstep::stir(std::span(model.values).subspan(part_.size()), step,

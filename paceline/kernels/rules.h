@@ -135,7 +135,11 @@ class Rule {
   // Moves `count` weights, whose state begins at index `first`.
   void apply(float* weights, const float* gradient, Index first, Index count) const {
     const auto run = [=](const auto step) {
-      for_values(count, [=](Index i) { step(weights[i], gradient[i], first + i); });
+      for_values(count, [=](Index i) {
+        float weight = weights[i];
+        step(weight, gradient[i], first + i);
+        weights[i] = weight;
+      });
     };
     switch (kind_) {
       case Kind::Keep:

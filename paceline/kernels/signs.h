@@ -39,9 +39,8 @@ class SignBlocks {
 
   void encode(const float* flips, const float* values, Index count, Byte* bytes) {
     if (first_ + kSignTile <= count) {
-      flip_and_transform(flips, [&](Index i, FloatLanes& entry) {
-        memcpy(&entry, values + place(i), sizeof entry);
-      });
+      flip_and_transform(
+          flips, [&](Index i, FloatLanes& entry) { copy_lanes(&entry, values + place(i)); });
     } else {
       load_padded(values, count);
       flip_and_transform(flips, [&](Index i, FloatLanes& entry) { entry = entries_[i]; });
@@ -59,7 +58,7 @@ class SignBlocks {
     for (Index i = 0; i < kSignBlock; ++i) {
       const FloatLanes entry = entries_[i] * flips[i];
       if (place(i) + kWidth <= count) {
-        memcpy(values + place(i), &entry, sizeof entry);
+        copy_lanes(values + place(i), &entry);
       } else if (place(i) < count) {
         memcpy(values + place(i), &entry, (count - place(i)) * sizeof(float));
       }
@@ -128,20 +127,20 @@ class SignBlocks {
       WordLanes signs{};
       for (Index i = word * kWordBits; i < (word + 1) * kWordBits; ++i) {
         WordLanes bits;
-        memcpy(&bits, &entries_[i], sizeof bits);
+        copy_lanes(&bits, &entries_[i]);
         signs = (signs >> 1U) | (bits & kSignBit);
         bits &= ~kSignBit;
         FloatLanes size;
-        memcpy(&size, &bits, sizeof size);
+        copy_lanes(&size, &bits);
         squares += size * size;
         magnitudes += size;
       }
-      memcpy(tile + word_offset(word), &signs, sizeof signs);
+      copy_lanes(tile + word_offset(word), &signs);
     }
     // The divisor undoes the growth in the four transforms of encoder and decoder.
     const FloatLanes ratios = squares / (magnitudes * float{kSignBlock * kSignBlock});
     float scales[kWidth];
-    memcpy(scales, &ratios, sizeof scales);
+    copy_lanes(scales, &ratios);
     for (Index lane = 0; lane < kWidth; ++lane) {
       const Half scale = is_finite(scales[lane]) ? to_bfloat16(scales[lane]) : Half{0};
       memcpy(tile + kScalesOffset + (lane_ + lane) * sizeof scale, &scale, sizeof scale);
@@ -154,13 +153,13 @@ class SignBlocks {
     Word words[kWidth];
     for (Index lane = 0; lane < kWidth; ++lane) words[lane] = bits_of(from_bfloat16(halves[lane]));
     WordLanes scales;
-    memcpy(&scales, words, sizeof scales);
+    copy_lanes(&scales, words);
     for (Index word = 0; word < kSignBlock / kWordBits; ++word) {
       WordLanes signs;
-      memcpy(&signs, tile + word_offset(word), sizeof signs);
+      copy_lanes(&signs, tile + word_offset(word));
       for (Index i = word * kWordBits; i < (word + 1) * kWordBits; ++i) {
         const WordLanes bits = scales ^ (signs << 31U);
-        memcpy(&entries_[i], &bits, sizeof bits);
+        copy_lanes(&entries_[i], &bits);
         signs >>= 1U;
       }
     }

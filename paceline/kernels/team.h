@@ -35,6 +35,12 @@ using FloatLanes = float __attribute__((vector_size(32)));
 using WordLanes = Word __attribute__((vector_size(32)));
 inline constexpr Index kLaneGroups = 1;
 
+// Copies the bits of one set of lanes, at any address. memcpy would do that in two halves.
+inline void copy_lanes(void* to, const void* from) {
+  struct [[gnu::packed, gnu::may_alias]] Unaligned { WordLanes lanes; };
+  static_cast<Unaligned*>(to)->lanes = static_cast<const Unaligned*>(from)->lanes;
+}
+
 // Runs body(i) for all i below `count`, in any order. A body has no loops and no arrays.
 template <typename Body>
 void for_values(Index count, const Body& body) {
@@ -88,11 +94,11 @@ Word team_max(Index count, const Term& term) {
   return thread_max(count, term);
 }
 
-// The sum wraps around.
+// The sum wraps around. The terms get their index as a Word, which vectorizes better.
 template <typename Term>
-Word team_word_sum(Index count, const Term& term) {
+Word team_word_sum(Word count, const Term& term) {
   Word sum = 0;
-  for (Index i = 0; i < count; ++i) sum += term(i);
+  for (Word i = 0; i < count; ++i) sum += term(i);
   return sum;
 }
 

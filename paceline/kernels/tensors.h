@@ -71,9 +71,9 @@ void visit_format(Element element, const Visit& visit) {
 template <typename Format>
 Word checksum_of(const typename Format::Stored* values, Index first, Index count) {
   const Word first_factor = 2 * static_cast<Word>(first) + 1;
-  return team_word_sum(count, [=](Index i) {
+  return team_word_sum(static_cast<Word>(count), [=](Word i) {
     const Word bits = Format::fold(values[i]);
-    return (bits ^ (bits >> 15U)) * (first_factor + 2 * static_cast<Word>(i));
+    return (bits ^ (bits >> 15U)) * (first_factor + 2 * i);
   });
 }
 

@@ -133,6 +133,34 @@ TEST(Pool, BuffersOutliveIt) {
   std::memset(buffer->bytes().data(), 7, 1000);
 }
 
+TEST(Pool, SharesAndReusesABufferThatExceedsItsCache) {
+  constexpr std::size_t kSize = 5'000'000;
+  Pool pool(kSize / 2);
+  EXPECT_TRUE(Pool::share(*pool.take(kSize)).is_open());
+  static_cast<void>(pool.take(kSize));
+  EXPECT_EQ(pool.statistics().reused, 1U);
+}
+
+TEST(Pool, AReaderKeepsItsMappingUntilTheOwnerHasFreedTheMemory) {
+  constexpr std::size_t kSize = 8192;
+  auto memory = os::SharedMemory::make(kSize);
+  void* kept = nullptr;
+  const auto is_mapped = [&] { return msync(kept, kSize, MS_ASYNC) == 0; };
+  for (const std::byte value : {std::byte{1}, std::byte{2}}) {
+    memory->bytes().back() = value;
+    const Payload read = os::map_shared(memory->share(), kSize).value();
+    EXPECT_EQ(read->bytes().back(), value);
+    EXPECT_TRUE(kept == nullptr || kept == read->bytes().data());
+    kept = const_cast<std::byte*>(read->bytes().data());
+  }
+  EXPECT_FALSE(memory->has_readers());
+  os::drop_orphaned_mappings();
+  EXPECT_TRUE(is_mapped());
+  memory.reset();
+  os::drop_orphaned_mappings();
+  EXPECT_FALSE(is_mapped());
+}
+
 TEST(Pool, ReusesSharedMemoryOnlyAfterItsReadersAreGone) {
   constexpr std::size_t kSize = 5'000'000;
   Pool pool;

@@ -1,8 +1,6 @@
 #pragma once
 
 #include <cstddef>
-#include <span>
-#include <vector>
 
 #include "paceline/optim/optimizer.h"
 
@@ -21,29 +19,16 @@ namespace paceline::optim {
 class Adagrad final : public Optimizer {
  public:
   // `config` must have passed check().
-  Adagrad(const OptimizerConfig& config, std::size_t size);
+  Adagrad(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
-  void begin(float lr, const Backdating& backdating = {}) override;
-  void move(std::size_t first, std::span<float> parameters,
-            std::span<const float> gradient) override;
-  std::size_t size() const override { return sum_.size(); }
+  kernels::Rule begin(float lr, const Backdating& backdating) override;
   // Returns the vector s and the scalar t.
-  OptimizerState state() override { return {{sum_}, {&steps_, 1}}; }
+  OptimizerState state() override { return {{sum_.span()}, {&steps_, 1}}; }
 
  private:
-  struct Factors {
-    float weight_decay = 0;
-    float gradient = 1;  // Factor on g.
-    float step_size = 0;
-    float eps = 0;
-  };
-  static void update(float* w, float* sum, const float* gradient, std::size_t size,
-                     Factors factors);
-
   OptimizerConfig config_;
-  Factors factors_;
-  std::vector<float> sum_;
+  processing::Vector sum_;
   float steps_ = 0;
 };
 

@@ -1,7 +1,6 @@
 #pragma once
 
 #include <cstddef>
-#include <span>
 #include <vector>
 
 #include "paceline/optim/optimizer.h"
@@ -33,39 +32,20 @@ namespace paceline::optim {
 class Adam final : public Optimizer {
  public:
   // `config` must have passed check(). Its name selects adam or adamw.
-  Adam(const OptimizerConfig& config, std::size_t size);
+  Adam(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
 
   // 128 times the relative value of a weight's last bit.
   static constexpr double kMinDecay = 0x1p-16;
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
-  void begin(float lr, const Backdating& backdating = {}) override;
-  void move(std::size_t first, std::span<float> parameters,
-            std::span<const float> gradient) override;
-  std::size_t size() const override { return size_; }
+  kernels::Rule begin(float lr, const Backdating& backdating) override;
   // Returns the vectors m and v, and the scalars t and the pending decay.
   OptimizerState state() override;
 
  private:
-  // Holds the factors of the current update. One loop serves both rules: adam has shrink = 1, and
-  // adamw has l2 = 0.
-  struct Factors {
-    Momentum mean;  // The rule of m. Its factors on g include 1 - beta1.
-    float beta2 = 0, one_minus_beta2 = 0;
-    float l2 = 0;           // l2 * w is added to the gradient.
-    float shrink = 1;       // Factor on w before the step.
-    float step_size = 0;    // lr / (1 - beta1^t)
-    float root_factor = 0;  // 1 / sqrt(1 - beta2^t)
-    float eps = 0;
-  };
-  static void update(float* w, float* mean, float* mean_square, const float* gradient,
-                     std::size_t size, Factors factors);
-
-  std::size_t size_;
   OptimizerConfig config_;
-  Factors factors_;
-  std::vector<float> mean_;         // m
-  std::vector<float> mean_square_;  // v
+  processing::Vector mean_;         // m
+  processing::Vector mean_square_;  // v
   // Holds t and the pending decay. Like all state, t is a float. It stops growing after 2^24
   // updates, long after both bias corrections have reached 1.
   std::vector<float> scalars_;

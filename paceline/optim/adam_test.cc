@@ -18,7 +18,7 @@ OptimizerConfig by_hand(const char* name, double weight_decay) {
 
 TEST(Adam, TheFirstTwoSteps) {
   float w[] = {1};
-  Adam adam(by_hand("adam", 0), 1);
+  Adam adam(by_hand("adam", 0), 1, processing::serial_processor());
   adam.step(w, std::vector{2.0F}, kLr);
   // m = 1, v = 1; corrected 2 and 4: 2 / (2 + 0.25)
   EXPECT_FLOAT_EQ(w[0], 1 - kLr * 2 / 2.25F);
@@ -40,7 +40,7 @@ TEST(Adam, LatePartsAgreeWithTheSumOverAllGradients) {
     return updates == 0 ? 1 : std::pow(config.beta1, updates * part.share + 3 * part.behind);
   };
   const std::vector<float> gradients = testing::some_floats(Rng(1), 60);
-  Adam adam(config, 1);
+  Adam adam(config, 1, processing::serial_processor());
   for (std::size_t now = 0; now < gradients.size(); ++now) {
     double sum = 0, weights = 0, squares = 0, square_weights = 0;
     for (std::size_t then = 0; then <= now; ++then) {
@@ -63,7 +63,7 @@ TEST(AdamW, DecayDoesNotVanishHoweverSmallTheSteps) {
     std::vector<float> w = testing::some_floats(Rng(1), 1000);
     const std::vector<float> before = w;
     const std::vector<float> none(w.size());
-    Adam adamw({.name = "adamw", .weight_decay = 0.01}, w.size());
+    Adam adamw({.name = "adamw", .weight_decay = 0.01}, w.size(), processing::serial_processor());
     constexpr int kSteps = 100'000;
     for (int step = 0; step < kSteps; ++step) adamw.step(w, none, static_cast<float>(lr));
     const double lost = 1 - std::pow(1 - lr * 0.01, kSteps);
@@ -77,7 +77,7 @@ TEST(AdamW, DecayDoesNotVanishHoweverSmallTheSteps) {
 // 1 - beta2^t needs double: in float 1 - 0.9999999 would be off by a fifth.
 TEST(Adam, TheCorrectionsAreComputedInDouble) {
   float w[] = {0};
-  Adam adam({.name = "adam", .beta1 = 0, .beta2 = 0.9999999}, 1);
+  Adam adam({.name = "adam", .beta1 = 0, .beta2 = 0.9999999}, 1, processing::serial_processor());
   for (int i = 0; i < 3; ++i) adam.step(w, std::vector{1.0F}, kLr);
   EXPECT_NEAR(w[0], -3 * kLr, 1e-5);
 }

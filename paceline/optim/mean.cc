@@ -17,7 +17,6 @@ void Mean::add(std::span<const float> gradient, float weight) {
 
 void Mean::add(std::span<const std::byte> payload, std::span<const kernels::Piece> pieces,
                float weight) {
-  if (pieces.empty()) return add(std::span<const float>(), weight);
   const kernels::Piece& last = pieces.back();
   PACELINE_CHECK(last.first + last.count() == size_ && last.offset + last.size() == payload.size(),
                  "the pieces cover the mean and the payload");

@@ -5,6 +5,7 @@
 #include <string_view>
 
 #include "paceline/base/result.h"
+#include "paceline/kernels/rules.h"
 
 // Corrects the momentum when gradients come late. Asynchrony itself acts as momentum, on top of the
 // momentum that the user set (Mitliagkas et al., "Asynchrony begets momentum, with an application
@@ -25,16 +26,7 @@ enum class MomentumScale {
 Result<MomentumScale> parse_momentum_scale(std::string_view name);
 std::string_view to_string(MomentumScale scale);
 
-// Holds the factors of one update, where d is its gradient (with weight decay) and v the velocity:
-//   w <- w - lr (carried v + displaced d),  v <- kept v + entered d.
-// The usual rule is carried = kept = momentum, displaced = entered = 1.
-struct Momentum {
-  float carried = 0;
-  float displaced = 1;
-  float kept = 0;
-  float entered = 1;
-  bool operator==(const Momentum&) const = default;
-};
+using kernels::Momentum;
 
 // Says how an update differs from a step of one machine. The defaults describe such a step.
 struct Backdating {

@@ -10,6 +10,7 @@
 #include "paceline/optim/names.h"
 #include "paceline/optim/sgd.h"
 #include "paceline/optim/sparse_adam.h"
+#include "paceline/optim/update.h"
 
 namespace paceline::optim {
 namespace {
@@ -144,16 +145,22 @@ Status check_change(const OptimizerConfig& first, const OptimizerConfig& later) 
 void Optimizer::step(std::span<float> parameters, std::span<const float> gradient, float lr,
                      const Backdating& backdating) {
   PACELINE_CHECK(parameters.size() == size(), "the shard has the optimizer's size");
-  begin(lr, backdating);
-  move(0, parameters, gradient);
+  const kernels::Rule rule = begin(lr, backdating);
+  const Mean mean(gradient);
+  std::vector<kernels::UpdateBlock> blocks;
+  mean.cut(0, mean.size(), [&](kernels::Range range) {
+    blocks.push_back({range, &rule, range.first});
+  });
+  run_update(processor_, mean, blocks, parameters);
 }
 
-Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config, std::size_t size) {
+Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config, std::size_t size,
+                                                  processing::Processor& processor) {
   if (auto ok = check(config); !ok) return fail(ok.error());
-  if (config.name == "sgd") return std::make_unique<SGD>(config, size);
-  if (config.name == "adagrad") return std::make_unique<Adagrad>(config, size);
-  if (config.name == "sparse_adam") return std::make_unique<SparseAdam>(config, size);
-  return std::make_unique<Adam>(config, size);
+  if (config.name == "sgd") return std::make_unique<SGD>(config, size, processor);
+  if (config.name == "adagrad") return std::make_unique<Adagrad>(config, size, processor);
+  if (config.name == "sparse_adam") return std::make_unique<SparseAdam>(config, size, processor);
+  return std::make_unique<Adam>(config, size, processor);
 }
 
 }  // namespace paceline::optim

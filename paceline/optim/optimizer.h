@@ -8,6 +8,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/optim/momentum.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::optim {
 
@@ -34,10 +35,13 @@ struct OptimizerState {
 };
 
 // Holds an update rule and its state for one shard of the flat parameter vector. The rule works
-// elementwise, so the result has the same bits for any sharding and any SIMD width.
+// elementwise, so the result has the same bits for any sharding and any processor.
 // The class is not thread-safe: a shard has one owner.
 class Optimizer {
  public:
+  // The processor holds the state, and outlives the optimizer.
+  Optimizer(std::size_t size, processing::Processor& processor)
+      : size_(size), processor_(processor) {}
   virtual ~Optimizer() = default;
 
   // Applies one update in place, in one pass over memory. `parameters` and `gradient` are [size]
@@ -45,27 +49,29 @@ class Optimizer {
   void step(std::span<float> parameters, std::span<const float> gradient, float lr,
             const Backdating& backdating = {});
 
-  // Applies the same update in pieces, for a gradient that is decoded in blocks that stay in the
-  // cache. Call begin(), then move() each element once, in ranges of any order. The result has the
-  // same bits as that of step(). An update of a table moves only some rows.
-  virtual void begin(float lr, const Backdating& backdating = {}) = 0;
-  // Both spans start at element `first` of the shard. They must end at or before size().
-  virtual void move(std::size_t first, std::span<float> parameters,
-                    std::span<const float> gradient) = 0;
+  // Begins the same update for a caller that runs the kernel itself. The caller then applies the
+  // rule to each element once, in ranges of any order. An update of a table moves only some rows.
+  virtual kernels::Rule begin(float lr, const Backdating& backdating) = 0;
 
   // Sets the hyperparameters of the following updates, as a scheduler does. The state stays, so
   // `config` must have passed check_change().
   virtual void set_config(const OptimizerConfig& config) = 0;
 
-  virtual std::size_t size() const = 0;
+  std::size_t size() const { return size_; }
 
   // Returns the state for a checkpoint. The number and sizes of the views depend only on the config
   // and the size. The views live as long as the optimizer.
   virtual OptimizerState state() = 0;
+
+ private:
+  std::size_t size_;
+  processing::Processor& processor_;
 };
 
 // `size` is the number of floats in the shard. Errors name the key, such as "optimizer.momentum".
-Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config, std::size_t size);
+Result<std::unique_ptr<Optimizer>> make_optimizer(
+    const OptimizerConfig& config, std::size_t size,
+    processing::Processor& processor = processing::serial_processor());
 
 // Only checks the config, for a program that has no shard.
 Status check(const OptimizerConfig& config);

@@ -72,12 +72,11 @@ TEST_P(EachRule, AnUpdateInPiecesOfAnyOrderIsTheUpdate) {
   for (int step = 0; step < 10; ++step) {
     const auto gradient = gradient_of(step, kSize);
     optimizer->step(whole, gradient, lr_of(step));
-    in_pieces->begin(lr_of(step));
+    const kernels::Rule rule = in_pieces->begin(lr_of(step), {});
     for (const auto& [first, size] : {std::pair{300, 700}, {0, 1}, {1, 299}}) {
       const auto begin = static_cast<std::size_t>(first);
       const auto count = static_cast<std::size_t>(size);
-      in_pieces->move(begin, std::span(cut).subspan(begin, count),
-                      std::span(gradient).subspan(begin, count));
+      rule.apply(&cut[begin], &gradient[begin], begin, count);
     }
     ASSERT_EQ(whole, cut) << "step " << step;
   }
@@ -227,7 +226,6 @@ TEST(OptimizerDeathTest, AWrongSizeIsABug) {
     const auto optimizer = testing::make(config, 4);
     EXPECT_DEATH(optimizer->step(five, five, 0.1F), "the optimizer's size");
     EXPECT_DEATH(optimizer->step(four, five, 0.1F), "a gradient for each");
-    EXPECT_DEATH(optimizer->move(1, four, four), "lies in the shard");
   }
 }
 

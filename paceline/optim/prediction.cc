@@ -3,8 +3,7 @@
 #include <algorithm>
 
 #include "paceline/base/check.h"
-#include "paceline/base/copy.h"
-#include "paceline/base/vector_clones.h"
+#include "paceline/kernels/vectors.h"
 
 namespace paceline::optim {
 namespace {
@@ -24,16 +23,6 @@ double displacement(const OptimizerConfig& config, const Backdating& update) {
   return is_sgd ? displaced : displaced * (1 - config.beta1);
 }
 
-// A buffer may be infinite, so an unchanged value is not subtracted from itself.
-PACELINE_VECTOR_CLONES
-void move_onto(float* __restrict weights, float* __restrict start, const float* __restrict pulled,
-               std::size_t size) {
-  for (std::size_t i = 0; i < size; ++i) {
-    const float moved = weights[i] - start[i];
-    weights[i] = start[i] = pulled[i] + (weights[i] == start[i] ? 0.0F : moved);
-  }
-}
-
 }  // namespace
 
 bool is_predictable(const OptimizerConfig& config) {
@@ -41,23 +30,25 @@ bool is_predictable(const OptimizerConfig& config) {
 }
 
 Result<Prediction> Prediction::make(std::span<const OptimizerConfig> configs, std::size_t size,
-                                    std::span<const ShardPart> parts) {
+                                    std::span<const ShardPart> parts,
+                                    processing::Processor& processor) {
   std::vector<OptimizerConfig> own(configs.size());
   std::ranges::transform(configs, own.begin(), without_memory);
-  auto optimizer = ShardOptimizer::make(own, size, parts);
+  auto optimizer = ShardOptimizer::make(own, size, parts, processor);
   if (!optimizer) return fail(optimizer.error());
-  return Prediction(std::move(*optimizer), size);
+  return Prediction(std::move(*optimizer), size, processor);
 }
 
 void Prediction::reset(std::span<float> weights, std::span<const float> pulled) {
   PACELINE_CHECK(weights.size() == start_.size() && pulled.size() == start_.size(), "one shard");
-  copy_to(pulled, weights.begin());
-  copy_to(pulled, start_.begin());
+  processing::copy(*processor_, pulled, weights);
+  processing::copy(*processor_, pulled, start_.span());
 }
 
 void Prediction::rebase(std::span<float> weights, std::span<const float> pulled) {
   PACELINE_CHECK(weights.size() == start_.size() && pulled.size() == start_.size(), "one shard");
-  move_onto(weights.data(), start_.data(), pulled.data(), start_.size());
+  processor_->run(kernels::Rebase{weights.data(), start_.data(), pulled.data(), pulled.size()},
+                  processing::launch_over(pulled.size()));
 }
 
 void Prediction::add(std::span<float> weights, std::span<const float> gradient,
@@ -71,7 +62,7 @@ void Prediction::add(std::span<float> weights, std::span<const float> gradient,
   const double steps = update.share / update.speed_share;  // Of the run, during this gradient.
   optimizer_.begin(static_cast<float>(kTrust * update.lr * steps), 0,
                    {.share = steps, .rate = update.share}, own, update.clipping);
-  optimizer_.move(0, weights, gradient);
+  optimizer_.move(0, weights, Mean(gradient));
 }
 
 }  // namespace paceline::optim

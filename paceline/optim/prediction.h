@@ -35,7 +35,8 @@ class Prediction {
 
   // The arguments are those of ShardOptimizer::make().
   static Result<Prediction> make(std::span<const OptimizerConfig> configs, std::size_t size,
-                                 std::span<const ShardPart> parts);
+                                 std::span<const ShardPart> parts,
+                                 processing::Processor& processor = processing::serial_processor());
 
   // In the next three calls, `weights` is the same copy, which nobody else changes.
   // The pulled weights lack no gradient.
@@ -47,11 +48,14 @@ class Prediction {
            std::span<const Hyperparameters> groups);
 
  private:
-  Prediction(ShardOptimizer optimizer, std::size_t size)
-      : optimizer_(std::move(optimizer)), start_(size) {}
+  Prediction(ShardOptimizer optimizer, std::size_t size, processing::Processor& processor)
+      : processor_(&processor),
+        optimizer_(std::move(optimizer)),
+        start_(processor.allocate(size)) {}
 
+  processing::Processor* processor_;
   ShardOptimizer optimizer_;  // Has neither momentum nor weight decay.
-  std::vector<float> start_;  // The copy after the last reset() or rebase().
+  processing::Vector start_;  // The copy after the last reset() or rebase().
 };
 
 }  // namespace paceline::optim

@@ -1,9 +1,6 @@
 #pragma once
 
 #include <cstddef>
-#include <optional>
-#include <span>
-#include <vector>
 
 #include "paceline/optim/optimizer.h"
 
@@ -24,23 +21,17 @@ namespace paceline::optim {
 class SGD final : public Optimizer {
  public:
   // `config` must have passed check().
-  SGD(const OptimizerConfig& config, std::size_t size);
+  SGD(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
-  void begin(float lr, const Backdating& backdating = {}) override;
-  void move(std::size_t first, std::span<float> parameters,
-            std::span<const float> gradient) override;
-  std::size_t size() const override { return size_; }
+  kernels::Rule begin(float lr, const Backdating& backdating) override;
   // Returns the velocity, or nothing if the first momentum was 0.
   OptimizerState state() override;
 
  private:
-  std::size_t size_;
   OptimizerConfig config_;
   bool has_velocity_;
-  std::vector<float> velocity_;  // [size]; empty without momentum
-  float lr_ = 0;                 // of the current update
-  std::optional<Momentum> scaled_;
+  processing::Vector velocity_;  // [size]; empty without momentum
 };
 
 }  // namespace paceline::optim

@@ -1,9 +1,6 @@
 #include "paceline/optim/shard_optimizer.h"
 
 #include <algorithm>
-#include <functional>
-#include <limits>
-#include <numeric>
 
 #include "paceline/base/check.h"
 #include "paceline/base/copy.h"
@@ -11,15 +8,11 @@
 
 namespace paceline::optim {
 
-Clipping Clipping::of(double norm, float max_norm, float max_value) {
-  constexpr double kEpsilon = 1e-6;  // As in torch.nn.utils.clip_grad_norm_.
-  const double scale = max_norm > 0 ? static_cast<double>(max_norm) / (norm + kEpsilon) : 1;
-  return {static_cast<float>(std::min(scale, 1.0)), max_value};
-}
-
 Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> configs,
-                                            std::size_t size, std::span<const ShardPart> parts) {
+                                            std::size_t size, std::span<const ShardPart> parts,
+                                            processing::Processor& processor) {
   ShardOptimizer shard;
+  shard.processor_ = &processor;
   for (const OptimizerConfig& config : configs) {
     const auto optimizer = make_optimizer(config, 0);
     if (!optimizer) return fail(optimizer.error());
@@ -41,7 +34,8 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> con
     if (part.kind == TensorKind::Table) {
       if (auto ok = check_for_table(configs[part.group]); !ok) return fail(ok.error());
     }
-    shard.parts_.back().optimizer = make_optimizer(configs[part.group], part.count).value();
+    shard.parts_.back().optimizer =
+        make_optimizer(configs[part.group], part.count, processor).value();
   }
   PACELINE_CHECK(begin == size, "the parts are those of the shard");
   return shard;
@@ -66,64 +60,46 @@ void ShardOptimizer::begin(float lr, float share, const Backdating& backdating,
                            std::span<const Hyperparameters> scheduled, const Clipping& clipping) {
   for (std::uint32_t index = 0; index < parts_.size(); ++index) {
     Part& part = parts_[index];
+    part.rule = {};
+    if (part.kind == TensorKind::Buffer && share > 0) part.rule = kernels::BufferStep{share};
     if (!part.optimizer) continue;
     const auto [rate, config, skipped] =
         scheduled.empty() ? Hyperparameters{1, configs_[part.group]} : scheduled[part.group];
-    part.has_gradient = !std::ranges::binary_search(skipped, index);
-    if (!part.has_gradient) continue;
+    if (std::ranges::binary_search(skipped, index)) continue;
     part.optimizer->set_config(config);
-    part.optimizer->begin(lr * rate, backdating);
+    part.rule = part.optimizer->begin(lr * rate, backdating);
   }
-  share_ = share;
   clipping_ = clipping;
 }
 
-std::span<const float> ShardOptimizer::clip(std::span<const float> gradient) {
-  const float scale = clipping_.gradient_scale;
-  const bool has_limit = clipping_.max_value > 0;
-  if (scale == 1 && !has_limit) return gradient;
-  const float limit = has_limit ? clipping_.max_value : std::numeric_limits<float>::infinity();
-  clipped_.resize(gradient.size());
-  std::ranges::transform(gradient, clipped_.begin(), [=](float value) {
-    return std::min(std::max(value * scale, -limit), limit);
-  });
-  return clipped_;
-}
-
-void ShardOptimizer::move(std::size_t first, std::span<float> parameters,
-                          std::span<const float> mean) {
-  PACELINE_CHECK(mean.size() == parameters.size(), "a gradient for each parameter");
+template <typename Visit>
+void ShardOptimizer::each_part(std::size_t first, std::size_t count, const Visit& visit) const {
   auto part = std::ranges::upper_bound(parts_, first, {}, &Part::end);
-  while (!parameters.empty()) {
+  for (std::size_t begin = 0; begin < count; ++part) {
     PACELINE_CHECK(part != parts_.end(), "the range lies in the shard");
-    const std::size_t count = std::min(parameters.size(), part->end - first);
-    if (part->has_gradient) {
-      part->optimizer->move(first - part->begin, parameters.first(count), clip(mean.first(count)));
-    } else if (part->kind == TensorKind::Buffer && share_ > 0) {
-      for (std::size_t i = 0; i < count; ++i) parameters[i] -= share_ * mean[i];
-    }
-    parameters = parameters.subspan(count);
-    mean = mean.subspan(count);
-    first += count;
-    ++part;
+    const std::size_t end = std::min(count, part->end - first);
+    visit(*part, begin, end);
+    begin = end;
   }
 }
 
-// The sum has double precision, so that the cuts between blocks and shards hardly change it.
-double ShardOptimizer::squared_norm(std::size_t first, std::span<const float> mean) const {
-  const auto square = [](float value) {
-    return static_cast<double>(value) * static_cast<double>(value);
-  };
-  double sum = 0;
-  for (auto part = std::ranges::upper_bound(parts_, first, {}, &Part::end); !mean.empty(); ++part) {
-    PACELINE_CHECK(part != parts_.end(), "the range lies in the shard");
-    const auto values = mean.first(std::min(mean.size(), part->end - first));
-    if (is_trained(part->kind))
-      sum += std::transform_reduce(values.begin(), values.end(), 0.0, std::plus{}, square);
-    mean = mean.subspan(values.size());
-    first += values.size();
-  }
-  return sum;
+void ShardOptimizer::move(std::size_t first, std::span<float> parameters, const Mean& mean,
+                          std::span<float> snapshot) {
+  blocks_.clear();
+  each_part(first, mean.size(), [&](const Part& part, std::size_t begin, std::size_t end) {
+    mean.cut(begin, end, [&](kernels::Range range) {
+      blocks_.push_back({range, &part.rule, first + range.first - part.begin});
+    });
+  });
+  run_update(*processor_, mean, blocks_, parameters, snapshot, clipping_);
+}
+
+double ShardOptimizer::squared_norm(std::size_t first, const Mean& mean) const {
+  std::vector<ShardPart> parts;
+  each_part(first, mean.size(), [&](const Part& part, std::size_t begin, std::size_t end) {
+    parts.push_back({end - begin, part.kind});
+  });
+  return measure(*processor_, mean, parts).trained;
 }
 
 template <typename Visit>
@@ -137,18 +113,25 @@ void ShardOptimizer::each_state(const Visit& visit) {
 void ShardOptimizer::clear_momentum() {
   each_state([&](std::size_t index, std::size_t, const OptimizerState& state) {
     if (configs_[parts_[index].group].name != "sgd") return;
-    for (const std::span<float> velocity : state.vectors) std::ranges::fill(velocity, 0.0F);
+    for (const std::span<float> velocity : state.vectors)
+      processing::fill(*processor_, velocity, 0);
   });
 }
 
 void ShardOptimizer::read_state(std::span<float> vectors) {
   const std::size_t size = parts_.back().end;
   PACELINE_CHECK(vectors.size() == state_vectors_ * size, "room for the whole state");
-  std::ranges::fill(vectors, 0.0F);
-  each_state([&](std::size_t, std::size_t first, const OptimizerState& state) {
-    for (std::size_t v = 0; v < state.vectors.size(); ++v)
-      copy_to(state.vectors[v], vectors.subspan(v * size + first).begin());
-  });
+  for (const Part& part : parts_) {
+    const OptimizerState state = part.optimizer ? part.optimizer->state() : OptimizerState{};
+    for (std::size_t v = 0; v < state_vectors_; ++v) {
+      const std::span<float> place = vectors.subspan(v * size + part.begin, part.end - part.begin);
+      if (v < state.vectors.size()) {
+        processing::copy(*processor_, state.vectors[v], place);
+      } else {
+        processing::fill(*processor_, place, 0);
+      }
+    }
+  }
 }
 
 std::vector<float> ShardOptimizer::scalars() {
@@ -164,8 +147,10 @@ bool ShardOptimizer::write_state(std::span<const float> vectors, std::span<const
   if (vectors.size() != state_vectors_ * size) return false;
   if (scalars.size() != parts_.size() * scalars_per_part_) return false;
   each_state([&](std::size_t index, std::size_t first, const OptimizerState& state) {
-    for (std::size_t v = 0; v < state.vectors.size(); ++v)
-      copy_to(vectors.subspan(v * size + first, state.vectors[v].size()), state.vectors[v].begin());
+    for (std::size_t v = 0; v < state.vectors.size(); ++v) {
+      const auto values = vectors.subspan(v * size + first, state.vectors[v].size());
+      processing::copy(*processor_, values, state.vectors[v]);
+    }
     copy_to(scalars.subspan(index * scalars_per_part_, state.scalars.size()),
             state.scalars.begin());
   });

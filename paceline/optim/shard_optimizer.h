@@ -7,17 +7,9 @@
 
 #include "paceline/base/tensor.h"
 #include "paceline/optim/optimizer.h"
+#include "paceline/optim/update.h"
 
 namespace paceline::optim {
-
-// Clipping affects only the trained parameters of one update.
-struct Clipping {
-  float gradient_scale = 1;
-  float max_value = 0;  // Limit for the magnitude of each number of the gradient, unless it is 0.
-
-  // Scales a gradient of that norm down to `max_norm`, unless that is 0.
-  static Clipping of(double norm, float max_norm, float max_value);
-};
 
 // What a script has set for one parameter group in one step.
 struct Hyperparameters {
@@ -41,9 +33,10 @@ class ShardOptimizer {
   // `configs` has one entry for each parameter group, and at least one. `parts` covers the shard in
   // order, so its counts add up to `size`. If `parts` is empty, all parameters are trained in group
   // 0. Fails if this build does not know an optimizer, if a group has none, or if a table has one
-  // that would move all its rows.
-  static Result<ShardOptimizer> make(std::span<const OptimizerConfig> configs, std::size_t size,
-                                     std::span<const ShardPart> parts);
+  // that would move all its rows. The processor outlives the result.
+  static Result<ShardOptimizer> make(
+      std::span<const OptimizerConfig> configs, std::size_t size, std::span<const ShardPart> parts,
+      processing::Processor& processor = processing::serial_processor());
 
   // Fails unless `scheduled` is empty, or has a possible entry for each group.
   Status check(std::span<const Hyperparameters> scheduled) const;
@@ -53,10 +46,12 @@ class ShardOptimizer {
   // passed check(). If it is empty, each group has its first config and the learning rate `lr`.
   void begin(float lr, float share, const Backdating& backdating = {},
              std::span<const Hyperparameters> scheduled = {}, const Clipping& clipping = {});
-  // Both spans start at element `first` of the shard.
-  void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
+  // All three start at element `first` of the shard. The same pass copies the new parameters to
+  // `snapshot`, unless that is empty.
+  void move(std::size_t first, std::span<float> parameters, const Mean& mean,
+            std::span<float> snapshot = {});
   // Returns the squared norm of the values that clipping affects. `mean` starts at `first`.
-  double squared_norm(std::size_t first, std::span<const float> mean) const;
+  double squared_norm(std::size_t first, const Mean& mean) const;
   void clear_momentum();  // Of the groups with SGD.
 
   // ---- state for checkpoints
@@ -73,8 +68,10 @@ class ShardOptimizer {
   bool write_state(std::span<const float> vectors, std::span<const float> scalars);
 
  private:
-  std::span<const float> clip(std::span<const float> gradient);  // Valid until the next call.
-
+  // Calls visit(part, begin, end) for the parts of `count` elements from `first` on. `begin` and
+  // `end` count from `first`.
+  template <typename Visit>
+  void each_part(std::size_t first, std::size_t count, const Visit& visit) const;
   // Calls visit(index, first, state) for each trained part, which begins at element `first`.
   template <typename Visit>
   void each_state(const Visit& visit);
@@ -85,16 +82,16 @@ class ShardOptimizer {
     TensorKind kind = TensorKind::Trained;
     std::uint32_t group = 0;
     std::unique_ptr<Optimizer> optimizer = {};  // Null unless the part is trained.
-    bool has_gradient = false;                  // In the current update.
+    kernels::Rule rule = {};                    // Of the current update.
   };
 
+  processing::Processor* processor_ = nullptr;
   std::vector<Part> parts_;
   std::vector<OptimizerConfig> configs_;  // As given to make().
   std::size_t state_vectors_ = 0;
   std::size_t scalars_per_part_ = 0;
-  float share_ = 1;
   Clipping clipping_;
-  std::vector<float> clipped_;
+  std::vector<kernels::UpdateBlock> blocks_;  // Kept, because each row of a table has a call.
 };
 
 }  // namespace paceline::optim

@@ -25,10 +25,10 @@ TEST(ShardOptimizer, MovesEachPartByItsKind) {
                                {1, TensorKind::Trained}});
   std::vector<float> w(5, 1);
   shard.begin(0.25F, 0.5F);
-  shard.move(0, w, std::vector<float>{1, 1, 1, -2, 3});
+  shard.move(0, w, Mean(std::vector<float>{1, 1, 1, -2, 3}));
   EXPECT_THAT(w, ElementsAre(0.5F, 1, 0.5F, 2, 0));
   shard.begin(0.25F, 0.5F);
-  shard.move(0, w, std::vector<float>(5));
+  shard.move(0, w, Mean(std::vector<float>(5)));
   EXPECT_THAT(w, ElementsAre(0.125F, 1, 0.5F, 2, -0.5F));
 }
 
@@ -54,10 +54,11 @@ TEST(ShardOptimizer, GivesTheSameBitsInPiecesOfAnyOrderAndSize) {
     for (std::uint64_t step = 0; step < 5; ++step) {
       const auto mean = testing::some_floats(Rng(2).stream("mean", step), kSize);
       whole.begin(0.1F, 0.7F);
-      whole.move(0, a, mean);
+      whole.move(0, a, Mean(mean));
       cut.begin(0.1F, 0.7F);
       for (const auto& [first, count] : {std::pair{150U, 150U}, {0U, 99U}, {99U, 51U}}) {
-        cut.move(first, std::span(b).subspan(first, count), std::span(mean).subspan(first, count));
+        cut.move(first, std::span(b).subspan(first, count),
+                 Mean(std::span(mean).subspan(first, count)));
       }
       ASSERT_EQ(a, b) << testing::name_of(config);
     }
@@ -93,14 +94,14 @@ TEST(ShardOptimizer, StateGoesOnInShardsThatAreCutInAnotherWay) {
     const auto mean = testing::some_floats(Rng(2), kSize);
     for (int step = 0; step < 5; ++step) {
       whole.begin(0.1F, 1);
-      whole.move(0, w, mean);
+      whole.move(0, w, Mean(mean));
     }
     std::vector<float> state(whole.state_vectors() * kSize);
     whole.read_state(state);
     const std::vector<float> scalars = whole.scalars();
     std::vector<float> again = w;
     whole.begin(0.1F, 1);
-    whole.move(0, w, mean);
+    whole.move(0, w, Mean(mean));
     for (std::size_t h = 0; h < 2; ++h) {
       const std::size_t begin = h == 0 ? 0 : kCut;
       const std::size_t end = h == 0 ? kCut : kSize;
@@ -112,7 +113,7 @@ TEST(ShardOptimizer, StateGoesOnInShardsThatAreCutInAnotherWay) {
       EXPECT_FALSE(halves[h].write_state(part, {}));
       ASSERT_TRUE(halves[h].write_state(part, scalars));
       halves[h].begin(0.1F, 1);
-      halves[h].move(0, cut(again, begin, end), cut(mean, begin, end));
+      halves[h].move(0, cut(again, begin, end), Mean(cut(mean, begin, end)));
     }
     EXPECT_EQ(again, w) << testing::name_of(config);
   }
@@ -136,11 +137,11 @@ TEST(ShardOptimizer, MovesEachGroupByItsScheduledRule) {
   for (int step = 0; step < 3; ++step) {
     together.begin(0.1F, 1, late,
                    std::vector<Hyperparameters>{{1, configs[0]}, {0.5F, configs[1]}});
-    together.move(0, w, std::vector<float>{1, -2, 3, 4, -5, 0, 7});
+    together.move(0, w, Mean(std::vector<float>{1, -2, 3, 4, -5, 0, 7}));
     first.begin(0.1F, 1, late);
-    first.move(0, a, std::vector<float>{3, 4, -5});
+    first.move(0, a, Mean(std::vector<float>{3, 4, -5}));
     second.begin(0.05F, 1, late);
-    second.move(0, b, std::vector<float>{1, -2, 7});
+    second.move(0, b, Mean(std::vector<float>{1, -2, 7}));
   }
   EXPECT_THAT(w, ElementsAre(b[0], b[1], a[0], a[1], a[2], 6, b[2]));
   EXPECT_FALSE(
@@ -158,7 +159,7 @@ TEST(ShardOptimizer, APartWithoutAGradientSeesNoUpdate) {
       const auto mean = testing::some_floats(Rng(step), 2);
       const std::vector<std::uint32_t> skipped(step % 3 == 2 ? 0 : 1, 1);
       shard.begin(0.1F, 1, {}, std::vector<Hyperparameters>{{1, config, skipped}});
-      shard.move(0, w, mean);
+      shard.move(0, w, Mean(mean));
       busy->step(std::span(expected).first(1), std::span(mean).first(1), 0.1F);
       if (skipped.empty()) rare->step(std::span(expected).last(1), std::span(mean).last(1), 0.1F);
       ASSERT_EQ(w, expected) << testing::name_of(config) << ", step " << step;
@@ -180,7 +181,7 @@ TEST(ShardOptimizer, WithoutPartsAllIsTrained) {
   ShardOptimizer shard = make({{}}, 2, {});
   std::vector<float> w(2);
   shard.begin(1, 1);
-  shard.move(0, w, std::vector<float>{1, 2});
+  shard.move(0, w, Mean(std::vector<float>{1, 2}));
   EXPECT_THAT(w, ElementsAre(-1, -2));
 }
 

@@ -1,8 +1,6 @@
 #pragma once
 
 #include <cstddef>
-#include <span>
-#include <vector>
 
 #include "paceline/optim/optimizer.h"
 
@@ -21,32 +19,21 @@ namespace paceline::optim {
 class SparseAdam final : public Optimizer {
  public:
   // `config` must have passed check().
-  SparseAdam(const OptimizerConfig& config, std::size_t size)
-      : config_(config), mean_(size), mean_square_(size) {}
+  SparseAdam(const OptimizerConfig& config, std::size_t size, processing::Processor& processor)
+      : Optimizer(size, processor),
+        config_(config),
+        mean_(processor.allocate(size)),
+        mean_square_(processor.allocate(size)) {}
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
-  void begin(float lr, const Backdating& backdating = {}) override;
-  void move(std::size_t first, std::span<float> parameters,
-            std::span<const float> gradient) override;
-  std::size_t size() const override { return mean_.size(); }
+  kernels::Rule begin(float lr, const Backdating& backdating) override;
   // Returns the vectors m and v, and the scalar t.
-  OptimizerState state() override { return {{mean_, mean_square_}, {&steps_, 1}}; }
+  OptimizerState state() override { return {{mean_.span(), mean_square_.span()}, {&steps_, 1}}; }
 
  private:
-  struct Factors {
-    float gradient = 1;  // Factor on g.
-    float one_minus_beta1 = 0;
-    float one_minus_beta2 = 0;
-    float step_size = 0;
-    float eps = 0;
-  };
-  static void update(float* w, float* mean, float* mean_square, const float* gradient,
-                     std::size_t size, Factors factors);
-
   OptimizerConfig config_;
-  Factors factors_;
-  std::vector<float> mean_;
-  std::vector<float> mean_square_;
+  processing::Vector mean_;
+  processing::Vector mean_square_;
   float steps_ = 0;
 };
 

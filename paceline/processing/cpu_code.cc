@@ -12,8 +12,7 @@ namespace {
 
 // The copy tells the compiler that no store changes the kernel's fields.
 template <typename Kernel>
-[[gnu::always_inline]] inline void run_block(const void* kernel, std::size_t block,
-                                             float* scratch) {
+void run_block(const void* kernel, std::size_t block, float* scratch) {
   const Kernel copy = *static_cast<const Kernel*>(kernel);
   copy(block, scratch);
   kernels::end_block();

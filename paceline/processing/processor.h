@@ -23,6 +23,7 @@ class Vector {
   std::span<const float> span() const { return floats(memory_); }
   float* data() { return span().data(); }
   std::size_t size() const { return span().size(); }
+  Payload payload() const { return memory_; }  // Write nothing while somebody reads it.
 
  private:
   MutablePayload memory_;

@@ -340,7 +340,8 @@ Result<int> serve(RunProcess& process) {
                                    .address = process.address_of(process.self()),
                                    .process_id = draw_process_id(),
                                    .codes = &parameter_server::coded::library(),
-                                   .generation = process.job().generation},
+                                   .generation = process.job().generation,
+                                   .processor = &process.processor()},
                                   process.pool());
   return process.end(process.run_on_clock(server));
 }
@@ -384,7 +385,8 @@ Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
        .early_servers = process.job().has_servers ? 0 : process.config().cluster.servers,
        .caches_model = !repeats_exactly,
        .codes = &parameter_server::coded::library(),
-       .step_floor = store::step_floor(process.config(), {process.job().local})},
+       .step_floor = store::step_floor(process.config(), {process.job().local}),
+       .processor = &process.processor()},
       process.pool());
   Watched watched{worker, embedded};
   const core::Stop stop = process.run_on_clock(watched);
@@ -425,7 +427,7 @@ int run_worker(const std::string& folder, std::uint32_t index,
           "use fewer columns, or a shorter text");
     }
     parameter_server::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs,
-                                           parts->partitions);
+                                           parts->partitions, process.processor());
     return work(process, trainer);
   });
 }

@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/base/copy.h"
-
 namespace paceline::parameter_server {
 namespace {
 
@@ -31,10 +29,9 @@ class FinishedGradient final : public Trainer {
   const TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> /*parameters*/) override {}
 
+  std::vector<core::PushPart> finished_gradient() const override { return mean_.parts; }
   Result<BatchResult> compute_gradient(const BatchRequest& /*batch*/, ConstShards /*parameters*/,
-                                       Shards gradient) override {
-    for (std::size_t s = 0; s < gradient.size(); ++s)
-      copy_to(floats(mean_.parts[s].payload), gradient[s].begin());
+                                       Shards /*gradient*/) override {
     return BatchResult{mean_.loss.value_or(0), mean_.took, mean_.hyperparameters, mean_.reduction,
                        mean_.findings};
   }

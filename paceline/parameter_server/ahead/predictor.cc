@@ -4,7 +4,6 @@
 #include <array>
 #include <utility>
 
-#include "paceline/base/copy.h"
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/shards.h"
 
@@ -22,9 +21,9 @@ core::GradientComputed Predictor::compute(Trainer& trainer, const core::Compute&
   for (std::size_t s = 0; s < shards_.size(); ++s) {
     auto& [parts, prediction, weights] = shards_[s];
     const std::span<const float> pulled = floats(compute.parameters[s]);
-    if (pass.weights == Pass::Weights::Fresh) prediction.reset(floats(weights), pulled);
-    if (pass.weights == Pass::Weights::Rebased) prediction.rebase(floats(weights), pulled);
-    predicted.parameters.emplace_back(weights);
+    if (pass.weights == Pass::Weights::Fresh) prediction.reset(weights.span(), pulled);
+    if (pass.weights == Pass::Weights::Rebased) prediction.rebase(weights.span(), pulled);
+    predicted.parameters.push_back(weights.payload());
   }
   core::GradientComputed computed =
       make_plain_encoder(options_)->make(trainer, predicted, cancelled);
@@ -41,10 +40,10 @@ Status Predictor::allocate(const protocol::Lookahead& terms) {
   std::vector<Shard> shards;
   for (const protocol::Shard& shard : options_.shards) {
     auto parts = parts_in(options_.tensors, shard.begin, shard.begin + shard.count);
-    auto prediction = optim::Prediction::make(configs, shard.count, parts);
+    auto prediction = optim::Prediction::make(configs, shard.count, parts, *options_.processor);
     if (!prediction) return fail(prediction.error());
     shards.push_back(
-        {std::move(parts), std::move(*prediction), HeapPool().take(shard.count * sizeof(float))});
+        {std::move(parts), std::move(*prediction), options_.processor->allocate(shard.count)});
   }
   shards_ = std::move(shards);
   return {};
@@ -62,7 +61,7 @@ void Predictor::predict(const core::GradientComputed& computed, const protocol::
       .speed_share = terms.speed_share,
       .clipping = optim::Clipping::of(computed.norm, limits.max_norm, limits.max_value)};
   for (std::size_t s = 0; s < shards_.size(); ++s) {
-    shards_[s].prediction.add(floats(shards_[s].weights), floats(computed.parts[s].payload), update,
+    shards_[s].prediction.add(shards_[s].weights.span(), floats(computed.parts[s].payload), update,
                               for_optimizer(groups));
   }
 }
@@ -83,9 +82,10 @@ void Predictor::average(core::GradientComputed& computed, const Pass& pass) cons
           {{earlier.subspan(first, part.count), earlier_share},
            {newest.subspan(first, part.count), 1 - earlier_share}}};
       if (is_trained(part.kind)) {
-        optim::mean_into(out, both, 1);
+        optim::mean_into(out, both, 1, *options_.processor);
       } else {
-        copy_to((weight_of(computed) > 0 ? both.back() : both.front()).gradient, out.begin());
+        const optim::Weighted& chosen = weight_of(computed) > 0 ? both.back() : both.front();
+        processing::copy(*options_.processor, chosen.gradient, out);
       }
       first += part.count;
     }

@@ -38,7 +38,7 @@ class Predictor {
   struct Shard {
     std::vector<ShardPart> parts;
     optim::Prediction prediction;
-    MutablePayload weights;
+    processing::Vector weights;
   };
 
   Status allocate(const protocol::Lookahead& terms);

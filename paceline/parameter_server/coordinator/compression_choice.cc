@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "paceline/base/text.h"
-#include "paceline/compression/quantizer.h"
+#include "paceline/compression/compressor.h"
 #include "paceline/core/alerts.h"
 
 namespace paceline::parameter_server {

@@ -16,14 +16,6 @@ constexpr double kOverflowNorm = std::numeric_limits<float>::max();
 constexpr double kMaxNormRatio = 100;
 constexpr double kMinStatedNorm = 1;
 
-// The result is finite if all values are.
-double squared_norm_without_overflow(std::span<const float> values) {
-  if (const double sum = sum_of_squares(values); std::isfinite(sum)) return sum;
-  double sum = 0;
-  for (const float value : values) sum += double{value} * double{value};
-  return sum;
-}
-
 }  // namespace
 
 double norm_of_payloads(std::span<const core::PushPart> parts) {
@@ -32,21 +24,12 @@ double norm_of_payloads(std::span<const core::PushPart> parts) {
   return std::isfinite(sum) ? std::sqrt(sum) : kOverflowNorm;
 }
 
-Status check_values(std::span<const float> values, std::span<const ShardPart> parts,
-                    double stated_norm, BufferContent buffers) {
-  double squares = 0;
-  bool are_others_finite = true;
-  for (const ShardPart& part : parts) {
-    const auto own = values.first(std::min<std::size_t>(part.count, values.size()));
-    values = values.subspan(own.size());
-    if (part.kind == TensorKind::Trained) {
-      squares += squared_norm_without_overflow(own);
-    } else if (buffers == BufferContent::Differences) {
-      are_others_finite = are_others_finite && is_finite(own);
-    }
-  }
-  const double norm = std::sqrt(squares + squared_norm_without_overflow(values));
-  if (!are_others_finite || !std::isfinite(norm))
+Status check_values(processing::Processor& processor, const optim::Mean& values,
+                    std::span<const ShardPart> parts, double stated_norm, BufferContent buffers) {
+  const optim::Squares squares = optim::measure(processor, values, parts);
+  const double norm = std::sqrt(squares.trained);
+  if (!std::isfinite(norm) ||
+      (buffers == BufferContent::Differences && !std::isfinite(squares.others)))
     return fail(Code::Corruption, "its values are not finite");
   const double limit = kMaxNormRatio * std::max(stated_norm, kMinStatedNorm);
   if (norm <= limit || stated_norm >= kOverflowNorm) return {};

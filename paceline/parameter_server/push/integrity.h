@@ -6,6 +6,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/core/io.h"
+#include "paceline/optim/mean.h"
 
 // A worker checks its gradient before it encodes it, but bad memory can change the bytes after
 // that. So each server checks the values that it has decoded.
@@ -24,7 +25,8 @@ enum class BufferContent : std::uint8_t { Differences, Values };
 // Returns Code::Corruption if a value is not finite, or if the values are far larger than
 // `stated_norm`. That norm leaves out the `parts` that are not trained. Without parts, it covers
 // all values. The check reads the values once.
-Status check_values(std::span<const float> values, std::span<const ShardPart> parts,
-                    double stated_norm, BufferContent buffers = BufferContent::Differences);
+Status check_values(processing::Processor& processor, const optim::Mean& values,
+                    std::span<const ShardPart> parts, double stated_norm,
+                    BufferContent buffers = BufferContent::Differences);
 
 }  // namespace paceline::parameter_server

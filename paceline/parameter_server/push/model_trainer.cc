@@ -4,16 +4,18 @@
 #include <cmath>
 #include <utility>
 
-#include "paceline/base/finite.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/parameter_server/push/push.h"
 
 namespace paceline::parameter_server {
 
 ModelTrainer::ModelTrainer(core::GradientSource& source, std::uint64_t dataset_size,
-                           std::string inputs, protocol::DataPartitions partitions)
+                           std::string inputs, protocol::DataPartitions partitions,
+                           processing::Processor& processor)
     : source_(source),
+      processor_(processor),
       info_{.tensors = source.tensors(),
             .dataset_size = dataset_size,
             .inputs = std::move(inputs),
@@ -65,11 +67,15 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                           .table_gradients = batch.table_gradients};
   auto result = source_.gradient(task);
   if (!result) return fail(result.error());
-  if (!result->is_finite) {
-    result->is_finite = std::ranges::all_of(gradient, [](auto shard) { return is_finite(shard); });
-  }
   if (std::isfinite(result->loss)) reduction.loss = result->loss;
-  if (*result->is_finite) return BatchResult{.loss = result->loss, .reduction = reduction};
+  BatchResult good{.loss = result->loss, .reduction = reduction};
+  if (!result->is_finite) {
+    const std::vector<std::span<const float>> written(gradient.begin(), gradient.end());
+    const optim::Squares squares = squares_of(processor_, written, info_.tensors);
+    result->is_finite = std::isfinite(squares.trained + squares.others);
+    good.squared_norm = squares.trained;
+  }
+  if (*result->is_finite) return good;
   if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
   return invalid(cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),
                  "if training has diverged, lower optimizer.lr");

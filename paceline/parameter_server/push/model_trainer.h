@@ -7,6 +7,7 @@
 
 #include "paceline/core/gradient_source.h"
 #include "paceline/parameter_server/push/trainer.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::parameter_server {
 
@@ -16,7 +17,8 @@ class ModelTrainer final : public Trainer {
  public:
   // `source` outlives the trainer. `dataset_size` counts the training samples and is at least 1.
   ModelTrainer(core::GradientSource& source, std::uint64_t dataset_size, std::string inputs = {},
-               protocol::DataPartitions partitions = {});
+               protocol::DataPartitions partitions = {},
+               processing::Processor& processor = processing::serial_processor());
 
   const TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
@@ -27,6 +29,7 @@ class ModelTrainer final : public Trainer {
   Result<std::vector<std::uint64_t>> samples_of(const BatchRequest& batch) const;
 
   core::GradientSource& source_;
+  processing::Processor& processor_;
   TrainerInfo info_;
 };
 

@@ -8,13 +8,13 @@
 #include <new>
 #include <utility>
 
-#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
+#include "paceline/parameter_server/shards.h"
 #include "paceline/parameter_server/tables/table_push.h"
 
 namespace paceline::parameter_server {
@@ -35,6 +35,7 @@ class PlainEncoder : public GradientEncoder {
   // See BatchRequest::partitions.
   explicit PlainEncoder(const EncoderOptions& options, std::vector<std::uint32_t> partitions = {})
       : pool_(*options.pool),
+        processor_(*options.processor),
         seed_(options.seed),
         tensors_(options.tensors),
         partitions_(std::move(partitions)) {}
@@ -42,9 +43,10 @@ class PlainEncoder : public GradientEncoder {
   core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
                               const std::atomic<bool>& cancelled) override {
     core::GradientComputed computed{.step = compute.step};
+    computed.parts = trainer.finished_gradient();
     std::vector<std::span<float>> gradient;
-    for (const Payload& shard : compute.parameters) {
-      const MutablePayload payload = pool_.take(size_of(shard));
+    for (std::size_t s = computed.parts.size(); s < compute.parameters.size(); ++s) {
+      const MutablePayload payload = pool_.take(size_of(compute.parameters[s]));
       gradient.push_back(floats(payload));
       computed.parts.push_back({payload});
     }
@@ -58,8 +60,8 @@ class PlainEncoder : public GradientEncoder {
     auto result = trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled,
                                             on_final, &computed.failed_loss, partitions_},
                                            views_of(compute.parameters), gradient);
-    const Result<double> norm =
-        result.and_then([&](const BatchResult&) { return checked_norm(computed.parts); });
+    const Result<double> norm = result.and_then(
+        [&](const BatchResult& batch) { return checked_norm(batch, computed.parts); });
     if (!norm) {
       // Damaged data is a fault of this worker. The run must not skip the samples for it.
       const bool is_fatal = norm.error().code == Code::Corruption;
@@ -78,20 +80,22 @@ class PlainEncoder : public GradientEncoder {
   }
 
  private:
-  // A script has checked its gradient in its own type, which may have a wider range. The servers
-  // would take an overflow of float32 for a fault of this machine.
-  Result<double> checked_norm(std::span<const core::PushPart> parts) const {
+  // A mean of finite gradients may overflow. The servers would take that for a fault of this
+  // machine.
+  Result<double> checked_norm(const BatchResult& batch,
+                              std::span<const core::PushPart> parts) const {
     std::vector<std::span<const float>> gradient;
     for (const core::PushPart& part : parts) gradient.push_back(floats(part.payload));
-    const double norm = norm_of(gradient, tensors_);
-    if (norm < double{std::numeric_limits<float>::max()} ||
-        std::ranges::all_of(gradient, is_finite))
-      return norm;
+    const double squares = batch.squared_norm ? *batch.squared_norm
+                                              : squares_of(processor_, gradient, tensors_).trained;
+    if (std::isfinite(squares))
+      return std::min(std::sqrt(squares), double{std::numeric_limits<float>::max()});
     return invalid("the gradient is not finite in float32",
                    "if training has diverged, lower the learning rate");
   }
 
   BufferPool& pool_;
+  processing::Processor& processor_;
   std::uint64_t seed_;
   std::vector<Tensor> tensors_;
   std::vector<std::uint32_t> partitions_;
@@ -134,41 +138,25 @@ class PlainMerger final : public PushMerger {
  public:
   explicit PlainMerger(const protocol::Configure& configure) : size_(dense_count_of(configure)) {}
 
-  Status check(const protocol::Push& push, const Payload& payload, Version) override {
-    const std::size_t bytes = size_of(payload);
+  Status check(const protocol::Push& push, const DenseValues& values, Version) override {
+    const std::size_t bytes = values.plain_size();
     const std::size_t wanted = push.samples > 0 ? size_ * sizeof(float) : 0;
     if (bytes == wanted) return {};
     return invalid(cat("it has ", bytes, " bytes, this shard wants ", wanted));
   }
 
-  // Merges block by block, so that a block stays in the cache until the parameters are updated.
   Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                const Take& take) override {
-    constexpr std::size_t kBlock = 4096;
-    std::vector<optim::Weighted> all;
     if (update.weights.size() != pushes.size()) {
       return invalid("told to apply a push without a weight");
     }
+    optim::Mean mean(size_, optim::weight_of(update.weight, update.largest));
     for (std::size_t i = 0; i < pushes.size(); ++i) {
-      const Payload& payload = pushes[i]->payload;
       // A worker that lies may send its samples to some servers only. The others add zeros.
-      if (update.weights[i] == 0 || !payload) continue;
-      all.push_back({floats(payload), optim::weight_of(update.weights[i], update.largest)});
+      if (update.weights[i] == 0 || size_of(pushes[i]->payload) == 0) continue;
+      pushes[i]->values().add_to(mean, optim::weight_of(update.weights[i], update.largest));
     }
-    const float divisor = optim::weight_of(update.weight, update.largest);
-    const bool is_mean = all.size() == 1 && all[0].weight == 1 && divisor == 1;
-    std::vector<optim::Weighted> some = all;
-    float block[kBlock];
-    if (all.empty()) std::ranges::fill(block, 0.0F);
-    for (std::size_t first = 0; first < size_; first += kBlock) {
-      const std::size_t count = std::min(kBlock, size_ - first);
-      for (std::size_t i = 0; i < all.size(); ++i) {
-        some[i].gradient = all[i].gradient.subspan(first, count);
-      }
-      const std::span<float> mean(block, count);
-      if (!is_mean && !all.empty()) optim::mean_into(mean, some, divisor);
-      take(first, is_mean ? some[0].gradient : mean);
-    }
+    if (size_ > 0) take(0, mean);
     return {};
   }
 
@@ -183,6 +171,10 @@ Error no_code_for_tables(const std::string& code) {
           cat("the gradient code '", code, "' cannot send the rows of a sparse table"),
           "use --sync bsp or --sync elastic_bsp, or make the table dense. On partitioned data, "
           "--code frc:s=1 takes tables too"};
+}
+
+Error no_lossy_pushes() {
+  return {Code::InvalidArgument, "it is compressed, and the run's code needs exact pushes"};
 }
 
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
@@ -236,19 +228,17 @@ std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards)
   return views;
 }
 
-double norm_of(ConstShards shards, std::span<const Tensor> tensors) {
-  double sum = 0;
-  std::span<const float> rest;
-  for (const Tensor& tensor : tensors) {
-    for (std::size_t left = tensor.size(); left > 0 && !(rest.empty() && shards.empty());) {
-      if (rest.empty()) rest = std::exchange(shards, shards.subspan(1)).front();
-      const std::size_t count = std::min(left, rest.size());
-      if (tensor.kind == TensorKind::Trained) sum += sum_of_squares(rest.first(count));
-      rest = rest.subspan(count);
-      left -= count;
-    }
+optim::Squares squares_of(processing::Processor& processor, ConstShards shards,
+                          std::span<const Tensor> tensors) {
+  optim::Squares sum;
+  std::uint64_t begin = 0;
+  for (const std::span<const float> shard : shards) {
+    const auto parts = parts_in(tensors, begin, begin + shard.size());
+    const optim::Squares own = optim::measure(processor, optim::Mean(shard), parts);
+    sum = {sum.trained + own.trained, sum.others + own.others};
+    begin += shard.size();
   }
-  return std::isfinite(sum) ? std::sqrt(sum) : double{std::numeric_limits<float>::max()};
+  return sum;
 }
 
 core::GradientComputed carry_out(const core::Compute& compute, Trainer& trainer,

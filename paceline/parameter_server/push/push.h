@@ -15,6 +15,7 @@
 #include "paceline/base/worker_table.h"
 #include "paceline/core/outbox.h"
 #include "paceline/optim/shard_optimizer.h"
+#include "paceline/parameter_server/push/dense_values.h"
 #include "paceline/parameter_server/push/trainer.h"
 #include "paceline/parameter_server/tables/row_codec.h"
 #include "paceline/protocol/messages.h"
@@ -31,6 +32,7 @@ namespace paceline::parameter_server {
 class CodeLibrary;  // codes.h
 
 Error no_code_for_tables(const std::string& code);
+Error no_lossy_pushes();
 
 // Merges the hyperparameters of another gradient of the same update into `chosen`. All workers
 // follow one schedule. The highest learning rate counts, because a skipped step has a rate of 0. A
@@ -49,6 +51,7 @@ struct EncoderOptions {
   protocol::Coding coding;
   BufferPool* pool = nullptr;                       // Must outlive the encoder.
   std::vector<std::uint64_t> partition_sizes = {};  // See protocol::DataPartitions.
+  processing::Processor* processor = &processing::serial_processor();  // Like `pool`.
 };
 
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);
@@ -78,8 +81,9 @@ class GradientEncoder {
 };
 
 std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards);
-// Returns the norm of a flat vector, as a finite number. Only the trained tensors count.
-double norm_of(ConstShards shards, std::span<const Tensor> tensors);
+// Returns the squared norms of the dense tensors in a flat vector.
+optim::Squares squares_of(processing::Processor& processor, ConstShards shards,
+                          std::span<const Tensor> tensors);
 
 // Drivers call these on the compute thread, to carry out the worker's outputs of the same name.
 // If memory runs out, the result has an error.
@@ -107,10 +111,13 @@ struct HeldPush {
   Version version = 0;  // Version from which its worker started.
   protocol::Reduction reduction = {};
   protocol::Arrival arrival = {};
-  RowSection rows = {};      // Empty if the push has no samples.
-  bool begins_next = false;  // See protocol::Push.
-  Time reported{};           // Time of the last report to the coordinator.
-  Duration wait{};           // Delay until the next report. 0 before the first.
+  RowSection rows = {};                     // Empty if the push has no samples.
+  bool begins_next = false;                 // See protocol::Push.
+  std::vector<kernels::Piece> pieces = {};  // Of a compressed payload.
+  Time reported{};                          // Time of the last report to the coordinator.
+  Duration wait{};                          // Delay until the next report. 0 before the first.
+
+  DenseValues values() const { return {payload, pieces}; }
 };
 
 // Names the push that a worker makes from these parameters.
@@ -151,14 +158,13 @@ class PushMerger {
   virtual ~PushMerger() = default;
 
   // Checks an arriving push. The server sends an error to the worker, which then ends.
-  virtual Status check(const protocol::Push& push, const Payload& payload, Version version) = 0;
+  virtual Status check(const protocol::Push& push, const DenseValues& values, Version version) = 0;
 
-  // Calls take() with the weighted mean of the update's gradients. It does so block by block, in
-  // any order. Each dense value of the shard and each touched row comes once. Blocks are small
-  // enough to stay in the cache. `first` is the block's offset in the shard. `pushes` are in the
-  // order of the update, whose weight is above 0. Clipping merges an update twice, and gets the
-  // same mean.
-  using Take = std::function<void(std::size_t first, std::span<const float> mean)>;
+  // Calls take() with the weighted mean of the update's gradients. It may do so in several ranges,
+  // in any order. Each dense value of the shard and each touched row comes once. `first` is the
+  // range's offset in the shard. `pushes` are in the order of the update, whose weight is above 0.
+  // Clipping merges an update twice, and gets the same mean.
+  using Take = std::function<void(std::size_t first, const optim::Mean& mean)>;
   virtual Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                        const Take& take) = 0;
 

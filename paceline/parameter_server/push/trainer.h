@@ -2,6 +2,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
@@ -11,6 +12,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/base/time.h"
 #include "paceline/core/gradient_source.h"
+#include "paceline/core/io.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
 
@@ -65,6 +67,8 @@ struct BatchResult {
   std::vector<protocol::Hyperparameters> hyperparameters = {};
   protocol::Reduction reduction = {};
   std::vector<protocol::Finding> findings = {};  // All so far, oldest first.
+  // Of the gradient's trained dense tensors. A trainer that knows it saves the worker a pass.
+  std::optional<double> squared_norm = {};
 };
 
 // Views of the flat float32 parameter vector without its tables, with one span for each shard.
@@ -89,6 +93,10 @@ class Trainer {
   // Gives the servers' exact weights for a step whose `parameters` are quantized, or nothing. A
   // trainer needs them only if it may save its model.
   virtual void offer_exact(const std::vector<Payload>& /*shards*/) {}
+
+  // A trainer whose gradient lies in payloads already returns them, one for each shard. Its
+  // compute_gradient() then gets no place to write to.
+  virtual std::vector<core::PushPart> finished_gradient() const { return {}; }
 
   // Writes the gradient of the batch's mean loss at `parameters`. A gradient that is not finite is
   // an error. Code::Corruption says that the worker's data is damaged, and ends the worker.

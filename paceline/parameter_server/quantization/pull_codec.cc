@@ -1,42 +1,34 @@
 #include "paceline/parameter_server/quantization/pull_codec.h"
 
-#include "paceline/base/copy.h"
-#include "paceline/compression/quantizer.h"
+#include <algorithm>
+#include <vector>
+
+#include "paceline/kernels/codec.h"
 
 namespace paceline::parameter_server {
 
 bool PullCodec::encode_difference(std::uint64_t seed, std::span<const float> weights,
                                   std::span<float> view, std::span<std::byte> bytes) const {
-  for (const Piece& piece : layout_.pieces) {
-    const std::span<const float> values = piece.values(weights);
-    if (piece.type == Compression::Float32) {
-      copy_to(values, piece.values(view).begin());
-      copy_to(std::as_bytes(values), piece.bytes(bytes).begin());
-    } else if (piece.type == Compression::LowRank) {
-      if (!compression::encode_low_rank_difference(piece.format, piece.seed(seed), values,
-                                                   piece.values(view), piece.bytes(bytes))) {
-        return false;
-      }
-    } else if (!compression::quantize_difference(piece.type, values, piece.values(view),
-                                                 piece.bytes(bytes))) {
-      return false;
-    }
-  }
-  return true;
+  std::vector<kernels::Byte> failures(layout_.pieces.size());
+  const kernels::EncodePull kernel{.pieces = layout_.pieces.data(),
+                                   .weights = weights.data(),
+                                   .view = view.data(),
+                                   .payload = reinterpret_cast<kernels::Byte*>(bytes.data()),
+                                   .seed = static_cast<kernels::Word>(seed),
+                                   .failures = failures.data()};
+  processor_.run(kernel, launch_over(layout_.pieces));
+  return std::ranges::count(failures, 1) == 0;
 }
 
 void PullCodec::decode(std::span<const std::byte> bytes, std::span<const float> base,
                        std::span<float> values) const {
-  for (const Piece& piece : layout_.pieces) {
-    const std::span<float> sums = piece.values(values);
-    if (piece.type == Compression::Float32) {
-      copy_to(piece.bytes(bytes), std::as_writable_bytes(sums).begin());
-    } else if (piece.type == Compression::LowRank) {
-      compression::add_low_rank(piece.format, piece.bytes(bytes), piece.values(base), sums);
-    } else {
-      compression::dequantize(piece.type, piece.bytes(bytes), piece.values(base), sums);
-    }
-  }
+  const kernels::DecodePull kernel{
+      .pieces = layout_.pieces.data(),
+      .payload = reinterpret_cast<const kernels::Byte*>(bytes.data()),
+      .base = base.data(),
+      .sums = values.data(),
+      .streams = base.data() != values.data() && processing::should_stream(values.size())};
+  processor_.run(kernel, launch_over(layout_.pieces));
 }
 
 }  // namespace paceline::parameter_server

@@ -12,8 +12,9 @@ namespace paceline::parameter_server {
 // shard, and `bytes` has size().
 class PullCodec {
  public:
-  PullCodec(CompressionSpec compression, std::span<const ShardPart> parts)
-      : layout_(compression, parts, ShardLayout::Direction::Pull) {}
+  PullCodec(CompressionSpec compression, std::span<const ShardPart> parts,
+            processing::Processor& processor = processing::serial_processor())
+      : layout_(compression, parts, ShardLayout::Direction::Pull), processor_(processor) {}
 
   std::size_t size() const { return layout_.size; }  // bytes
 
@@ -27,6 +28,7 @@ class PullCodec {
 
  private:
   ShardLayout layout_;
+  processing::Processor& processor_;
 };
 
 }  // namespace paceline::parameter_server

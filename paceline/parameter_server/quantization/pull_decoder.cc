@@ -9,8 +9,9 @@
 namespace paceline::parameter_server {
 
 PullDecoder::PullDecoder(core::Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
-                         std::span<const protocol::Shard> shards, Payload own)
-    : out_(out), pool_(pool), own_(std::move(own)) {
+                         std::span<const protocol::Shard> shards, Payload own,
+                         processing::Processor& processor)
+    : out_(out), pool_(pool), processor_(processor), own_(std::move(own)) {
   for (const protocol::Shard& shard : shards) {
     shards_.push_back({parts_in(tensors, shard.begin, shard.begin + shard.count),
                        dense_count_in(tensors, shard.begin, shard.count) * sizeof(float),
@@ -50,7 +51,7 @@ Payload PullDecoder::next_view(const Shard& shard, const protocol::PullFormat& f
   if (format.base == 0) return size_of(encoded) == shard.plain_size ? encoded : nullptr;
   if (!shard.has(format.server_process, format.base) || !encoded) return nullptr;
   if (!is_quantized(format.compression.type)) return nullptr;
-  const PullCodec codec(format.compression, shard.parts);
+  const PullCodec codec(format.compression, shard.parts, processor_);
   if (size_of(encoded) % codec.size() != 0) return nullptr;
 
   // The compute thread and the cached model may still read the old view.

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "paceline/core/outbox.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::parameter_server {
 
@@ -14,9 +15,10 @@ namespace paceline::parameter_server {
 // After a lost or overtaken message it asks for a whole view.
 class PullDecoder {
  public:
-  // `out` and `pool` outlive the decoder. `own` has the worker's initial parameters, or is null.
+  // All references outlive the decoder. `own` has the worker's initial parameters, or is null.
   PullDecoder(core::Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
-              std::span<const protocol::Shard> shards, Payload own = {});
+              std::span<const protocol::Shard> shards, Payload own = {},
+              processing::Processor& processor = processing::serial_processor());
 
   // Returns the dense float32 weights for the step, or null. Call it also for a cancelled step,
   // because the next difference builds on its view.
@@ -47,6 +49,7 @@ class PullDecoder {
 
   core::Outbox& out_;
   BufferPool& pool_;
+  processing::Processor& processor_;
   Payload own_;
   std::vector<Shard> shards_;
   std::uint64_t pulled_bytes_ = 0;

@@ -67,12 +67,13 @@ bool PullEncoder::forget_undecodable(NodeId worker, std::uint64_t view) {
 void PullEncoder::advance(View& view, CompressionSpec compression, Version version) {
   if (view.compression == compression && view.version == version) return;
   const std::span<const float> weights = parts_.shard.dense();
-  const PullCodec codec(compression, parts_.configure.parts);
+  const PullCodec codec(compression, parts_.configure.parts, parts_.processor);
   const MutablePayload bytes = parts_.pool.take(codec.size());
   const std::uint64_t seed = Rng(version).stream("pull", parts_.server).next();
   if (view.compression != compression ||
-      !codec.encode_difference(seed, weights, view.weights, bytes->bytes())) {
-    view = {++last_number_, version, compression, {weights.begin(), weights.end()}};
+      !codec.encode_difference(seed, weights, view.weights.span(), bytes->bytes())) {
+    view = {++last_number_, version, compression, parts_.processor.allocate(weights.size())};
+    processing::copy(parts_.processor, weights, view.weights.span());
     return;
   }
   view.version = version;
@@ -94,7 +95,7 @@ Payload PullEncoder::payload_for(Receiver& receiver, const View& view,
   if (missing == view.history.end() && format.base != view.number) {
     format.base = 0;
     receiver.last_whole = view.number;
-    sections.push_back(std::as_bytes(std::span(view.weights)));
+    sections.push_back(std::as_bytes(view.weights.span()));
   }
   for (; missing != view.history.end(); ++missing) sections.push_back(missing->bytes->bytes());
   return concatenate(sections, parts_.pool);

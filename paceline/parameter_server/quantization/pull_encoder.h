@@ -27,6 +27,7 @@ class PullEncoder {
     const protocol::Configure& configure;
     ParameterShard& shard;
     BufferPool& pool;
+    processing::Processor& processor;
   };
   explicit PullEncoder(Parts parts) : parts_(parts) {}
 
@@ -49,7 +50,7 @@ class PullEncoder {
     std::uint64_t number = 0;
     Version version = 0;
     CompressionSpec compression = {};
-    std::vector<float> weights = {};
+    processing::Vector weights = {};
     std::deque<Difference> history = {};  // Oldest first. The last one leads to this view.
   };
   struct Receiver {

@@ -7,34 +7,19 @@
 
 namespace paceline::parameter_server {
 
-// Compresses one shard's gradient, piece by piece. All spans cover the shard.
-class PushCodec {
- public:
-  PushCodec(CompressionSpec compression, std::span<const ShardPart> parts)
-      : compression_(compression), layout_(compression, parts, ShardLayout::Direction::Push) {}
-
-  CompressionSpec compression() const { return compression_; }
-  std::size_t count() const { return layout_.count; }  // floats
-  std::size_t size() const { return layout_.size; }    // bytes
-  std::span<const Piece> pieces() const { return layout_.pieces; }
-
-  // The next two return false if the piece is too large to encode, or not finite.
-
-  // The bytes depend only on the gradient and the seed.
-  static bool encode(const Piece& piece, std::uint64_t seed, std::span<const float> gradient,
-                     std::span<std::byte> bytes);
-  // Works like compression::quantize_matrix(). Only Int8 and Int4 have a residual, because LowRank
-  // is unbiased.
-  static bool encode_with_feedback(const Piece& piece, std::uint64_t seed,
-                                   std::span<const float> gradient, std::span<const float> residual,
-                                   std::span<float> next_residual, std::span<std::byte> bytes);
-
-  // Accepts any bytes. Returns false if their size is wrong.
-  bool decode(std::span<const std::byte> bytes, std::span<float> gradient) const;
-
- private:
-  CompressionSpec compression_;
-  ShardLayout layout_;
+// The residual of error feedback before and after a push. Both spans may be empty.
+struct Feedback {
+  std::span<const float> residual;
+  std::span<float> next_residual;
 };
+
+// Compresses some consecutive pieces of one shard's gradient (kernels::EncodePush). All spans cover
+// the shard. Without feedback, the bytes depend only on the gradient and the seed. Returns false if
+// a piece is too large to encode, or not finite.
+//
+// optim::Mean decodes the bytes.
+bool encode_push(processing::Processor& processor, std::span<const kernels::Piece> pieces,
+                 std::uint64_t seed, std::span<const float> gradient, std::span<std::byte> bytes,
+                 const Feedback& feedback = {});
 
 }  // namespace paceline::parameter_server

@@ -11,15 +11,28 @@
 #include "paceline/parameter_server/quantization/quantized_push.h"
 #include "paceline/parameter_server/shards.h"
 #include "tests/fixtures/base/corpus_testing.h"
+#include "tests/fixtures/parameter_server/decoded_push.h"
 #include "tests/fuzz/parameter_server/shard_codec_fuzz_target.h"
 
 // The simulator tests pulls under faults (sim/quantization_test.cc).
 namespace paceline::parameter_server::quantization_test {
 
+using fixtures::decode_push;
+using processing::serial_processor;
 using ::testing::FloatNear;
 using ::testing::Pointwise;
 
 constexpr std::size_t kFloats = 303;
+
+constexpr auto kPush = ShardLayout::Direction::Push;
+
+std::vector<float> decoded_values(const ShardLayout& layout, std::span<const std::byte> bytes) {
+  optim::Mean mean(layout.count, 1);
+  mean.add(bytes, layout.pieces, 1);
+  std::vector<float> values(layout.count);
+  optim::store(serial_processor(), mean, values);
+  return values;
+}
 
 // A trainer whose gradient the test sets. It first announces a wrong gradient, and withdraws that.
 struct Quantization : ::testing::Test, Trainer {
@@ -49,7 +62,7 @@ struct Quantization : ::testing::Test, Trainer {
         .encoder = encoder};
     const core::PushPart part = carry_out(compute, *this, false).parts.at(0);
     pushed_bytes = size_of(part.payload);
-    const Payload decoded = decode_push(part.compression, part.payload, parts, pool).value();
+    const Payload decoded = decode_push(part.compression, part.payload, parts).value();
     return {floats(decoded).begin(), floats(decoded).end()};
   }
 
@@ -85,18 +98,19 @@ TEST_F(Quantization, WithoutFeedbackAPushDoesNotDependOnEarlierOnes) {
 }
 
 TEST(ShardLayout, LowRankServesConvolutionsAndLongVectorsButNoThinTensors) {
-  using enum Compression;
-  const std::pair<Tensor, Compression> cases[] = {
+  using enum kernels::Encoding;
+  const std::pair<Tensor, kernels::Encoding> cases[] = {
       {{"convolution", {96, 48, 3, 3}}, LowRank},
       {{"model", {10'000}}, LowRank},
       {{"bias", {4096}}, Int4},
       {{"lora", {8, 4096}}, Int4},
       {{"mean", {64, 64}, TensorKind::Buffer}, Float32}};
   for (const auto& [tensor, type] : cases) {
-    const PushCodec codec({LowRank, 4}, parts_in({&tensor, 1}, 0, tensor.size()));
-    ASSERT_EQ(codec.pieces().size(), 1U) << tensor.name;
-    EXPECT_EQ(codec.pieces()[0].type, type) << tensor.name;
-    EXPECT_EQ(codec.size() < 4 * tensor.size() / 20, type == LowRank) << tensor.name;
+    const ShardLayout layout({Compression::LowRank, 4}, parts_in({&tensor, 1}, 0, tensor.size()),
+                             kPush);
+    ASSERT_EQ(layout.pieces.size(), 1U) << tensor.name;
+    EXPECT_EQ(layout.pieces[0].encoding, type) << tensor.name;
+    EXPECT_EQ(layout.size < 4 * tensor.size() / 20, type == LowRank) << tensor.name;
   }
 }
 
@@ -108,21 +122,19 @@ TEST_F(Quantization, ALargeChannelDoesNotRoundTheOthersToZero) {
   for (const auto& shape : shapes) {
     const Tensor tensors[] = {{"weight", shape}};
     const std::size_t end = tensors[0].size() - kCut;
-    const PushCodec codec({Compression::Int4}, parts_in(tensors, kCut, end));
+    const ShardLayout layout({Compression::Int4}, parts_in(tensors, kCut, end), kPush);
     std::size_t stride = tensors[0].size();
     for (const std::uint64_t side : shape) {
       stride /= side;
       const auto factor = [&](std::size_t i) {
         return (kCut + i) / stride % side == side / 2 ? 1e5 : 1;
       };
-      std::vector<float> gradient(codec.count());
+      std::vector<float> gradient(layout.count);
       for (std::size_t i = 0; i < gradient.size(); ++i)
         gradient[i] = static_cast<float>(factor(i) * (1 + rng.unit()));
-      std::vector<float> decoded(codec.count());
-      std::vector<std::byte> bytes(codec.size());
-      for (const auto& piece : codec.pieces())
-        ASSERT_TRUE(PushCodec::encode(piece, 0, gradient, bytes));
-      ASSERT_TRUE(codec.decode(bytes, decoded));
+      std::vector<std::byte> bytes(layout.size);
+      ASSERT_TRUE(encode_push(serial_processor(), layout.pieces, 0, gradient, bytes));
+      const std::vector<float> decoded = decoded_values(layout, bytes);
       for (std::size_t i = 0; i < gradient.size(); ++i)
         ASSERT_NEAR(decoded[i] / gradient[i], 1, 0.35) << "axis of " << side << ", value " << i;
     }
@@ -140,15 +152,14 @@ TEST_F(Quantization, NeitherASpikeNorANaNReachesTheNextPush) {
 }
 
 TEST_F(Quantization, ATensorWithoutAGradientKeepsItsResidual) {
-  const PushCodec codec({Compression::Int4}, parts);
+  const ShardLayout layout({Compression::Int4}, parts, kPush);
   const std::vector<float> zeros(kFloats);
   std::vector<float> next_residual = values;
-  std::vector<std::byte> bytes(codec.size(), std::byte{1});
-  for (const auto& piece : codec.pieces())
-    ASSERT_TRUE(PushCodec::encode_with_feedback(piece, 0, zeros, values, next_residual, bytes));
+  std::vector<std::byte> bytes(layout.size, std::byte{1});
+  ASSERT_TRUE(
+      encode_push(serial_processor(), layout.pieces, 0, zeros, bytes, {values, next_residual}));
   EXPECT_EQ(next_residual, values);
-  ASSERT_TRUE(codec.decode(bytes, values));
-  EXPECT_EQ(values, zeros);
+  EXPECT_EQ(decoded_values(layout, bytes), zeros);
 }
 
 TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
@@ -166,7 +177,7 @@ TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
 }
 
 TEST_F(Quantization, PayloadsOfAWrongSizeOrBaseAreRefused) {
-  EXPECT_FALSE(decode_push({Compression::Int4}, pool.take(8), parts, pool));
+  EXPECT_FALSE(decode_push({Compression::Int4}, pool.take(8), parts));
   core::Outputs outputs;
   core::Outbox out;
   out.begin({}, outputs);

@@ -16,21 +16,23 @@ namespace {
 // withdraw a gradient or fail, so the residual changes only in finish().
 class PushEncoder {
  public:
-  PushEncoder(PushCodec codec, bool has_feedback)
-      : codec_(std::move(codec)),
-        residual_(has_feedback ? codec_.count() : 0),
-        next_residual_(residual_.size()) {}
+  PushEncoder(const protocol::Parameters& head, std::span<const ShardPart> parts,
+              processing::Processor& processor)
+      : processor_(processor),
+        compression_(head.push_compression),
+        layout_(compression_, parts, ShardLayout::Direction::Push),
+        residual_(processor.allocate(head.push_has_feedback ? layout_.count : 0)),
+        next_residual_(processor.allocate(residual_.size())) {}
 
-  bool has_feedback() const { return !residual_.empty(); }
+  bool has_feedback() const { return residual_.size() > 0; }
   bool fits(const protocol::Parameters& head) const {
-    return head.push_compression == codec_.compression() &&
-           head.push_has_feedback == has_feedback();
+    return head.push_compression == compression_ && head.push_has_feedback == has_feedback();
   }
   Payload payload() const { return payload_; }
 
   void begin(BufferPool& pool, std::uint64_t seed) {
     seed_ = seed;
-    payload_ = pool.take(codec_.size());
+    payload_ = pool.take(layout_.size);
     restart();
   }
 
@@ -39,47 +41,49 @@ class PushEncoder {
   std::size_t advance(std::span<const float> gradient, std::size_t first) {
     if (first > std::exchange(final_from_, first)) {
       restart();
-      return codec_.size();
+      return layout_.size;
     }
-    const auto pieces = codec_.pieces();
-    while (open_ > 0 && pieces[open_ - 1].first >= first && encode(pieces[open_ - 1], gradient))
-      --open_;
-    return open_ < pieces.size() ? pieces[open_].offset : codec_.size();
+    const std::span<const kernels::Piece> pieces = layout_.pieces;
+    const auto open = pieces.first(open_);
+    const std::span complete(std::ranges::lower_bound(open, first, {}, &kernels::Piece::first),
+                             open.end());
+    has_failed_ =
+        has_failed_ || !encode_push(processor_, complete, seed_, gradient, payload_->bytes(),
+                                    {residual_.span(), next_residual_.span()});
+    if (!has_failed_) open_ -= complete.size();
+    return open_ < pieces.size() ? pieces[open_].offset : layout_.size;
   }
 
   // A gradient that is too large to quantize stays float32.
   core::PushPart finish(const Payload& gradient) {
     if (advance(floats(gradient), 0) > 0) return {gradient};
-    residual_.swap(next_residual_);
-    return {.payload = std::move(payload_), .compression = codec_.compression()};
+    std::swap(residual_, next_residual_);
+    return {.payload = std::move(payload_), .compression = compression_};
   }
 
   // Withdraws the encoded pieces, because they include the residual.
   void clear_residual(BufferPool& pool) {
-    std::ranges::fill(residual_, 0.0F);
+    residual_ = processor_.allocate(residual_.size());
     begin(pool, seed_);
   }
 
  private:
-  bool encode(const Piece& piece, std::span<const float> gradient) {
-    const std::span<std::byte> bytes = payload_->bytes();
-    if (!has_feedback()) return PushCodec::encode(piece, seed_, gradient, bytes);
-    return PushCodec::encode_with_feedback(piece, seed_, gradient, residual_, next_residual_,
-                                           bytes);
-  }
-
   void restart() {
-    open_ = codec_.pieces().size();
-    final_from_ = codec_.count();
+    open_ = layout_.pieces.size();
+    final_from_ = layout_.count;
+    has_failed_ = false;
   }
 
-  PushCodec codec_;
+  processing::Processor& processor_;
+  CompressionSpec compression_;
+  ShardLayout layout_;
   std::uint64_t seed_ = 0;
-  std::vector<float> residual_;  // Empty without error feedback.
-  std::vector<float> next_residual_;
+  processing::Vector residual_;  // Empty without error feedback. LowRank pieces never touch it.
+  processing::Vector next_residual_;
   MutablePayload payload_;
   std::size_t open_ = 0;  // Number of pieces that are not encoded yet.
   std::size_t final_from_ = 0;
+  bool has_failed_ = false;  // A piece of this gradient cannot be encoded.
 };
 
 class QuantizingEncoder final : public GradientEncoder {
@@ -119,7 +123,7 @@ class QuantizingEncoder final : public GradientEncoder {
     if (!encoders_.contains(index)) {
       const protocol::Shard& shard = options_.shards[index];
       const auto parts = parts_in(options_.tensors, shard.begin, shard.begin + shard.count);
-      encoders_.try_emplace(index, PushCodec(head.push_compression, parts), head.push_has_feedback);
+      encoders_.try_emplace(index, head, parts, *options_.processor);
     }
     // The seed must not depend on the worker, or on how many steps it has made.
     const Rng step = Rng(options_.seed).stream("push", head.version).stream("batch", compute.begin);
@@ -153,17 +157,14 @@ std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncod
   return std::make_shared<QuantizingEncoder>(std::move(plain), options, group);
 }
 
-Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
-                            std::span<const ShardPart> parts, BufferPool& pool) {
-  if (!is_quantized(compression.type) || !payload) return payload;
-  const PushCodec codec(compression, parts);
-  const std::size_t count = codec.count();
-  const MutablePayload gradient = pool.take(count * sizeof(float));
-  if (!codec.decode(payload->bytes(), floats(gradient))) {
-    return invalid(
-        cat(size_of(payload), " quantized bytes do not fit a shard of ", count, " floats"));
-  }
-  return Payload(gradient);
+Result<std::vector<kernels::Piece>> pieces_of_push(CompressionSpec compression,
+                                                   const Payload& payload,
+                                                   std::span<const ShardPart> parts) {
+  if (!is_quantized(compression.type) || !payload) return {};
+  ShardLayout layout(compression, parts, ShardLayout::Direction::Push);
+  if (size_of(payload) == layout.size) return std::move(layout.pieces);
+  return invalid(
+      cat(size_of(payload), " quantized bytes do not fit a shard of ", layout.count, " floats"));
 }
 
 }  // namespace paceline::parameter_server

@@ -3,11 +3,12 @@
 #include <cstdint>
 #include <memory>
 #include <span>
+#include <vector>
 
 #include "paceline/parameter_server/push/push.h"
 
-// Compressed pushes. The server decodes a push when it arrives, and keeps no state for that. So it
-// holds, clips and applies all pushes alike, and a repeated push has the same bytes.
+// Compressed pushes. The server keeps their bytes, and decodes them within the kernels that check
+// and apply a push. It needs no state for that, so a repeated push has the same bytes.
 //
 // Under an asynchronous policy, Int8 and Int4 use error feedback (Seide et al. 2014). The worker
 // adds the rounding error of each push, its residual, to its next gradient. All other pushes depend
@@ -22,8 +23,9 @@ std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncod
                                                    const EncoderOptions& options,
                                                    std::uint32_t group = 0);
 
-// Returns the payload of a push in float32.
-Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
-                            std::span<const ShardPart> parts, BufferPool& pool);
+// Returns the pieces of a push's dense payload, or none if it is float32.
+Result<std::vector<kernels::Piece>> pieces_of_push(CompressionSpec compression,
+                                                   const Payload& payload,
+                                                   std::span<const ShardPart> parts);
 
 }  // namespace paceline::parameter_server

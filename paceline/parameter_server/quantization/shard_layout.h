@@ -6,26 +6,13 @@
 #include <vector>
 
 #include "paceline/base/tensor.h"
-#include "paceline/compression/low_rank.h"
+#include "paceline/kernels/piece.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::parameter_server {
 
-// Consecutive values of one tensor that are encoded together, as a matrix. A piece is short, so it
-// stays in the cache, and a push can leave piece by piece.
-struct Piece {
-  std::size_t first = 0;   // Place in the shard, in floats.
-  std::size_t offset = 0;  // Place in the payload, in bytes.
-  std::size_t size = 0;    // bytes
-  Compression type = Compression::Float32;
-  compression::LowRankFormat format;  // Other types use only its shape.
-
-  auto values(auto shard) const { return shard.subspan(first, format.shape.size()); }
-  auto bytes(auto payload) const { return payload.subspan(offset, size); }
-  // Derives the piece's own seed from that of the payload.
-  std::uint32_t seed(std::uint64_t of_payload) const;
-};
-
 // The pieces of a shard's compressed payload. Sender and receiver derive them from the same parts.
+// All compressions cut a shard at the same places.
 //
 // No piece spans two tensors, because their scales differ. Buffers stay float32, because a rounding
 // error could make a running variance negative. Under LowRank, short vectors and thin matrices use
@@ -36,9 +23,12 @@ struct ShardLayout {
 
   ShardLayout(CompressionSpec compression, std::span<const ShardPart> parts, Direction direction);
 
-  std::vector<Piece> pieces;
+  std::vector<kernels::Piece> pieces;
   std::size_t count = 0;  // floats
   std::size_t size = 0;   // bytes
 };
+
+// The launch of a kernel of kernels/codec.h over these pieces.
+processing::Launch launch_over(std::span<const kernels::Piece> pieces);
 
 }  // namespace paceline::parameter_server

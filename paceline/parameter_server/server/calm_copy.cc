@@ -9,11 +9,12 @@ namespace paceline::parameter_server {
 void CalmCopy::follow(Version calm, std::span<const float> shard, std::size_t dense_count) {
   if (calm == calm_) return;
   if (calm == 0) {
-    *this = {};
+    *this = CalmCopy(*processor_);
     return;
   }
   calm_ = calm;
-  dense_.assign(shard.begin(), shard.begin() + static_cast<std::ptrdiff_t>(dense_count));
+  if (dense_.size() != dense_count) dense_ = processor_->allocate(dense_count);
+  processing::copy(*processor_, shard.first(dense_count), dense_.span());
   is_kept_.resize(shard.size() - dense_count);
   for (const Row& row : rows_) is_kept_[row.place - dense_count] = false;
   rows_.clear();
@@ -28,7 +29,7 @@ void CalmCopy::keep_row(std::uint64_t place, std::span<const float> row) {
 }
 
 std::vector<std::uint64_t> CalmCopy::restore(std::span<float> shard) {
-  copy_to(dense_, shard.begin());
+  processing::copy(*processor_, dense_.span(), shard.first(dense_.size()));
   std::vector<std::uint64_t> places;
   places.reserve(rows_.size());
   std::span<const float> values = row_values_;
@@ -37,7 +38,7 @@ std::vector<std::uint64_t> CalmCopy::restore(std::span<float> shard) {
     values = values.subspan(row.size);
     places.push_back(row.place);
   }
-  *this = {};
+  *this = CalmCopy(*processor_);
   std::ranges::sort(places);
   return places;
 }

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "paceline/base/ids.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::parameter_server {
 
@@ -14,6 +15,9 @@ namespace paceline::parameter_server {
 // It needs one bit for each float of the tables to know these rows.
 class CalmCopy {
  public:
+  explicit CalmCopy(processing::Processor& processor = processing::serial_processor())
+      : processor_(&processor) {}
+
   // Takes protocol::Update::calm, before that update. The tables follow the dense values.
   void follow(Version calm, std::span<const float> shard, std::size_t dense_count);
   // Call it before an update moves this row, which begins at float `place` of the shard.
@@ -27,8 +31,9 @@ class CalmCopy {
     std::size_t size = 0;
   };
 
+  processing::Processor* processor_;
   Version calm_ = 0;
-  std::vector<float> dense_;
+  processing::Vector dense_;
   std::vector<Row> rows_;
   std::vector<float> row_values_;  // In the order of `rows_`.
   std::vector<bool> is_kept_;      // By the row's place behind the dense values.

@@ -4,31 +4,30 @@
 #include <cmath>
 #include <utility>
 
-#include "paceline/base/copy.h"
-
 namespace paceline::parameter_server {
 
 Status ParameterShard::configure(const protocol::Configure& configure) {
   std::vector<optim::OptimizerConfig> configs;
   for (const auto& each : configure.optimizer_configs) configs.push_back(from_protocol(each));
-  auto optimizer = optim::ShardOptimizer::make(configs, configure.count, configure.parts);
+  auto optimizer =
+      optim::ShardOptimizer::make(configs, configure.count, configure.parts, *processor_);
   if (!optimizer) return fail(optimizer.error());
   optimizer_ = std::move(*optimizer);
   script_buffers_ = ScriptBuffers(configure.parts);
-  parameters_.resize(configure.count);
+  if (parameters_.size() != configure.count) parameters_ = processor_->allocate(configure.count);
   dense_count_ = dense_count_of(configure);
   return {};
 }
 
 void ParameterShard::set_parameters(std::span<const float> values) {
-  copy_to(values.first(parameters_.size()), parameters_.begin());
+  processing::copy(*processor_, values.first(parameters_.size()), parameters_.span());
   snapshot_ = nullptr;
 }
 
 Payload ParameterShard::parameters_and_state() {
   const std::size_t size = parameters_.size();
   const MutablePayload all = pool_->take((1 + optimizer_->state_vectors()) * size * sizeof(float));
-  copy_to(parameters_, floats(all).begin());
+  processing::copy(*processor_, parameters(), floats(all).first(size));
   optimizer_->read_state(floats(all).subspan(size));
   return all;
 }
@@ -42,7 +41,7 @@ Result<double> ParameterShard::squared_norm(const protocol::Update& update,
                                             PushMerger& merger) const {
   double sum = 0;
   if (update.weight == 0) return sum;
-  const auto add = [&](std::size_t first, std::span<const float> mean) {
+  const auto add = [&](std::size_t first, const optim::Mean& mean) {
     sum += optimizer_->squared_norm(first, mean);
   };
   if (const Status merged = merger.merge(update, pushes, add); !merged) return fail(merged.error());
@@ -53,28 +52,29 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
                                                          Version version,
                                                          std::span<const HeldPush* const> pushes,
                                                          PushMerger& merger, bool will_be_sent) {
-  calm_.follow(update.calm, parameters_, dense_count_);
+  calm_.follow(update.calm, parameters(), dense_count_);
   if (update.restores) return restore();
   std::vector<std::uint64_t> rows;
   if (update.weight == 0) return rows;
   std::vector<protocol::Hyperparameters> scheduled;
   for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
-  const bool has_values = script_buffers_.take(update, pushes, version, parameters_);
+  const bool has_values = script_buffers_.take(update, pushes, version, parameters_.span());
   optimizer_->begin(update.lr, has_values ? 0 : update.share, {share, rate, behind},
                     for_optimizer(scheduled),
                     optim::Clipping::of(update.norm.value_or(0), update.norm ? update.max_norm : 0,
                                         update.max_value));
   const MutablePayload copy = will_be_sent ? pool_->take(dense().size_bytes()) : MutablePayload();
-  Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
-    const auto moved = std::span(parameters_).subspan(first, mean.size());
-    if (first >= dense_count_) calm_.keep_row(first, moved);
-    optimizer_->move(first, moved, mean);
-    if (first >= dense_count_) {
+  Status merged = merger.merge(update, pushes, [&](std::size_t first, const optim::Mean& mean) {
+    const auto moved = parameters_.span().subspan(first, mean.size());
+    const bool is_row = first >= dense_count_;
+    if (is_row) {
+      calm_.keep_row(first, moved);
       rows.push_back(first);
-    } else if (copy) {
-      copy_to(moved, floats(copy).subspan(first).begin());
     }
+    optimizer_->move(
+        first, moved, mean,
+        copy && !is_row ? floats(copy).subspan(first, mean.size()) : std::span<float>());
   });
   snapshot_ = merged ? copy : nullptr;
   if (!merged) return fail(merged.error());
@@ -86,13 +86,13 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
 std::vector<std::uint64_t> ParameterShard::restore() {
   optimizer_->clear_momentum();
   snapshot_ = nullptr;
-  return calm_.restore(parameters_);
+  return calm_.restore(parameters_.span());
 }
 
 const Payload& ParameterShard::snapshot() {
   if (snapshot_) return snapshot_;
   const MutablePayload copy = pool_->take(dense().size_bytes());
-  copy_to(dense(), floats(copy).begin());
+  processing::copy(*processor_, dense(), floats(copy));
   return snapshot_ = copy;
 }
 

@@ -17,15 +17,16 @@ namespace paceline::parameter_server {
 // Invariant: a snapshot never changes, and all who ask for one version share it.
 class ParameterShard {
  public:
-  // `pool` outlives the shard.
-  explicit ParameterShard(BufferPool& pool) : pool_(&pool) {}
+  // Both outlive the shard.
+  ParameterShard(BufferPool& pool, processing::Processor& processor)
+      : pool_(&pool), processor_(&processor), calm_(processor) {}
 
   // Sets the size and a fresh optimizer. The parameters keep their values.
   Status configure(const protocol::Configure& configure);
   bool is_configured() const { return optimizer_.has_value(); }
 
   // All other methods need a configured shard.
-  std::span<const float> parameters() const { return parameters_; }
+  std::span<const float> parameters() const { return parameters_.span(); }
   std::span<const float> dense() const { return parameters().first(dense_count_); }
   void set_parameters(std::span<const float> values);
   // Returns false, and changes nothing, if the state does not fit the optimizer.
@@ -53,7 +54,8 @@ class ParameterShard {
   std::vector<std::uint64_t> restore();
 
   BufferPool* pool_;
-  std::vector<float> parameters_;
+  processing::Processor* processor_;
+  processing::Vector parameters_;
   std::size_t dense_count_ = 0;
   std::optional<optim::ShardOptimizer> optimizer_;
   ScriptBuffers script_buffers_;

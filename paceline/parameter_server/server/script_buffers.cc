@@ -27,7 +27,7 @@ bool ScriptBuffers::take(const protocol::Update& update, std::span<const HeldPus
   }
   if (chosen == nullptr) return true;
   for (const Place& place : places_) {
-    copy_to(floats(chosen->payload).subspan(place.begin, place.count),
+    copy_to(chosen->values().buffer(place.begin, place.count),
             parameters.subspan(place.begin).begin());
   }
   taken_ = version;
@@ -37,7 +37,7 @@ bool ScriptBuffers::take(const protocol::Update& update, std::span<const HeldPus
 bool ScriptBuffers::is_offered_by(const HeldPush& push) const {
   const auto is_offered = [&](const Place& place) {
     return place.group < push.hyperparameters.size() &&
-           place.begin + place.count <= floats(push.payload).size() &&
+           push.values().buffer(place.begin, place.count).size() == place.count &&
            !std::ranges::binary_search(push.hyperparameters[place.group].skipped, place.tensor);
   };
   return push.version >= taken_ && std::ranges::all_of(places_, is_offered);

@@ -34,7 +34,7 @@ std::optional<double> mean_loss(const protocol::Update& update,
 }  // namespace
 
 Server::Server(ServerOptions options, BufferPool& pool)
-    : options_(std::move(options)), pool_(pool), shard_(pool) {}
+    : options_(std::move(options)), pool_(pool), shard_(pool, *options_.processor) {}
 
 core::Outputs Server::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
@@ -192,35 +192,37 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   const SplitPayload sections = split_payload(encoded, message.row_bytes);
   auto rows = message.samples > 0 ? decode_rows(row_log_.parts(), sections.rows) : RowSection{};
   if (!rows) return refuse(rows.error());
-  const auto decoded = decode_push(message.compression, sections.dense, configure_.parts, pool_);
-  if (!decoded) return refuse(decoded.error());
-  const Payload& payload = *decoded;
+  auto pieces = pieces_of_push(message.compression, sections.dense, configure_.parts);
+  if (!pieces) return refuse(pieces.error());
+  const DenseValues values{sections.dense, *pieces};
   if (report_if_corrupt(
-          push, payload, *rows, message.norm,
+          push, values, *rows, message.norm,
           message.hyperparameters.empty() ? BufferContent::Differences : BufferContent::Values)) {
     worker->last_come = earlier;  // The server checks a repetition again.
     return;
   }
   Status fits = shard_.check(message.hyperparameters);
-  if (fits) fits = merger_->check(message, payload, version_);
+  if (fits) fits = merger_->check(message, values, version_);
   if (!fits) return refuse(fits.error());
   const Version used = std::min(worker->version, message.earlier_weights.value_or(worker->version));
-  worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
-                          message.norm, used, message.reduction, arrival_of(encoded, arrival),
-                          std::move(*rows), message.begins_next});
+  worker->held.push_back({push, message.samples, sections.dense, message.hyperparameters,
+                          message.failed, message.norm, used, message.reduction,
+                          arrival_of(encoded, arrival), std::move(*rows), message.begins_next,
+                          std::move(*pieces)});
   ++held_count_;
   unreported_.push_back(push);
   follow();
 }
 
 // Returns true if the values are corrupt.
-bool Server::report_if_corrupt(const PushId& push, const Payload& payload, const RowSection& rows,
-                               double stated_norm, BufferContent buffers) {
+bool Server::report_if_corrupt(const PushId& push, const DenseValues& values,
+                               const RowSection& rows, double stated_norm, BufferContent buffers) {
   std::span<const ShardPart> parts = configure_.parts;
   if (configure_.coding.needs_decoding()) parts = {};  // A code word has another layout.
-  Status intact = check_values(floats(payload), parts, stated_norm, buffers);
+  Status intact = check_values(*options_.processor, values.alone(), parts, stated_norm, buffers);
   for (const Rows& table : rows.tables) {
-    if (intact) intact = check_values(table.values, {}, stated_norm);
+    if (intact)
+      intact = check_values(*options_.processor, optim::Mean(table.values), {}, stated_norm);
   }
   if (!intact) out_.send(kCoordinator, protocol::PushCorrupt{push, intact.error().what});
   return !intact;
@@ -273,7 +275,7 @@ void Server::take(NodeId from, const protocol::PushQuery& query) {
 
 void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
   if (from != worker_node(extension.push.worker) || !initialised_) return;
-  if (report_if_corrupt(extension.push, payload, {}, extension.norm)) return;
+  if (report_if_corrupt(extension.push, {payload}, {}, extension.norm)) return;
   if (const Status taken = merger_->take(view(), extension, payload); !taken) {
     out_.log(core::Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
   }

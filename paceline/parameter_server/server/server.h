@@ -32,6 +32,7 @@ struct ServerOptions {
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // Longest wait for more of a sketch.
   std::uint64_t generation = 0;                 // See RunHistory::generation.
+  processing::Processor* processor = &processing::serial_processor();
 };
 
 // A server owns a shard of the model and its optimizer state. It holds each push until the
@@ -51,7 +52,7 @@ struct ServerOptions {
 // and the state exist twice.
 class Server {
  public:
-  // `pool` and options.codes outlive the server.
+  // `pool` and all pointers of the options outlive the server.
   Server(ServerOptions options, BufferPool& pool);
   Server(const Server&) = delete;  // Its parts refer to each other.
 
@@ -91,7 +92,7 @@ class Server {
   std::vector<HeldPush*> held_in_order();
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
   void forget(const PushId& push);
-  bool report_if_corrupt(const PushId& push, const Payload& payload, const RowSection& rows,
+  bool report_if_corrupt(const PushId& push, const DenseValues& values, const RowSection& rows,
                          double stated_norm, BufferContent buffers = BufferContent::Differences);
   void measure(const protocol::Decide& decide);
   bool carry_out(const protocol::Decide& decide);
@@ -130,7 +131,8 @@ class Server {
   std::string fingerprint_;  // Of the parameters at version 0, or empty.
   protocol::Configure configure_;
   std::unique_ptr<PushMerger> merger_;
-  PullEncoder pulls_{{options_.index, options_.process_id, configure_, shard_, pool_}};
+  PullEncoder pulls_{
+      {options_.index, options_.process_id, configure_, shard_, pool_, *options_.processor}};
   RowLog row_log_;
   Version version_ = 0;
   std::optional<double> loss_;  // See protocol::Parameters.

@@ -121,8 +121,8 @@ class TableMerger final : public PushMerger {
   TableMerger(std::unique_ptr<PushMerger> dense, std::vector<TablePart> parts)
       : dense_(std::move(dense)), parts_(std::move(parts)) {}
 
-  Status check(const protocol::Push& push, const Payload& payload, Version version) override {
-    return dense_->check(push, payload, version);
+  Status check(const protocol::Push& push, const DenseValues& values, Version version) override {
+    return dense_->check(push, values, version);
   }
 
   Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
@@ -153,19 +153,17 @@ class TableMerger final : public PushMerger {
 
   static void merge_rows(const TablePart& part, std::span<Cursor> cursors, float divisor,
                          const Take& take) {
-    std::vector<float> mean(part.columns);
-    std::vector<optim::Weighted> terms;
+    optim::Mean mean(part.columns, divisor);
     while (!cursors.empty()) {
       const std::uint32_t row = std::ranges::min_element(cursors, {}, &Cursor::row)->row();
       if (row == Cursor::kEnd) return;
-      terms.clear();
+      mean.clear();
       for (Cursor& cursor : cursors) {
         if (cursor.row() != row) continue;
-        terms.push_back(
-            {cursor.rows.values.subspan(cursor.index * part.columns, part.columns), cursor.weight});
+        mean.add(cursor.rows.values.subspan(cursor.index * part.columns, part.columns),
+                 cursor.weight);
         ++cursor.index;
       }
-      optim::mean_into(mean, terms, divisor);
       take(part.place_of(row), mean);
     }
   }

@@ -132,8 +132,10 @@ TEST(Tables, TheMergerGivesTheDenseMeanOfTheTouchedRows) {
 
     std::map<std::size_t, float> merged;
     const HeldPush* const held[] = {&pushes[0], &pushes[1], &pushes[2]};
-    ASSERT_TRUE(merger->merge(update, held, [&](std::size_t first, std::span<const float> mean) {
-      for (const float value : mean) EXPECT_TRUE(merged.emplace(first++, value).second);
+    ASSERT_TRUE(merger->merge(update, held, [&](std::size_t first, const optim::Mean& mean) {
+      std::vector<float> values(mean.size());
+      optim::store(processing::serial_processor(), mean, values);
+      for (const float value : values) EXPECT_TRUE(merged.emplace(first++, value).second);
     }));
     ASSERT_EQ(merged, expected) << "round " << round;
   }

@@ -162,7 +162,8 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
                           .tensors = options_.trainer.tensors,
                           .coding = welcome.coding,
                           .pool = &pool_,
-                          .partition_sizes = options_.trainer.partitions.sizes};
+                          .partition_sizes = options_.trainer.partitions.sizes,
+                          .processor = options_.processor};
   auto encoder = make_gradient_encoder(encoding, options_.codes);
   if (!encoder) return paceline::fail(encoder.error());
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
@@ -177,7 +178,7 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
            StepRunner(welcome.incarnation),
            ShardClient(out_, links_, welcome.incarnation, welcome.shards, options_.trainer.tensors),
            PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards,
-                       options_.own_weights.values),
+                       options_.own_weights.values, *options_.processor),
            std::move(ahead)});
   return {};
 }

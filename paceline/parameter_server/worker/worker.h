@@ -53,6 +53,7 @@ struct WorkerOptions {
   // Time without reaching a server, while the run goes on, after which the worker gives its samples
   // back and joins again. The coordinator must give up on a server sooner.
   Duration give_up = std::chrono::seconds(60);
+  processing::Processor* processor = &processing::serial_processor();  // Must outlive the worker.
 };
 
 // Computes gradients and pushes them. It connects five parts: Session knows where it stands

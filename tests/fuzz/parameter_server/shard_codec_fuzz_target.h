@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "paceline/base/check.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/quantization/pull_codec.h"
 #include "paceline/parameter_server/quantization/push_codec.h"
 
@@ -33,12 +34,13 @@ inline void fuzz_shard_codec(std::string_view text) {
       {2, TensorKind::Buffer}};
   text.remove_prefix(6);
 
-  const PushCodec push(spec, parts);
-  std::vector<float> values(push.count());
-  PACELINE_CHECK(!push.decode(repeated_to(push.size() + 1, text), values), "a wrong size fails");
-  std::vector<std::byte> bytes = repeated_to(push.size(), text);
-  PACELINE_CHECK(push.decode(bytes, values), "any bytes of the right size decode");
-  for (const Piece& piece : push.pieces()) PushCodec::encode(piece, 1, values, bytes);
+  const ShardLayout push(spec, parts, ShardLayout::Direction::Push);
+  std::vector<float> values(push.count);
+  std::vector<std::byte> bytes = repeated_to(push.size, text);
+  optim::Mean mean(push.count, 1);
+  mean.add(bytes, push.pieces, 1);
+  optim::store(processing::serial_processor(), mean, values);
+  encode_push(processing::serial_processor(), push.pieces, 1, values, bytes);
 
   const PullCodec pull(spec, parts);
   bytes = repeated_to(pull.size(), text);

@@ -7,9 +7,9 @@
 #include "paceline/base/text.h"
 #include "paceline/coding/low_rank_options.h"
 #include "paceline/core/sample_order.h"
-#include "paceline/parameter_server/quantization/quantized_push.h"
 #include "paceline/parameter_server/sample_stream.h"
 #include "paceline/parameter_server/shards.h"
+#include "tests/fixtures/parameter_server/decoded_push.h"
 #include "tests/sim/parameter_server/checkers.h"
 
 namespace paceline::sim {
@@ -232,10 +232,9 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
     return cat("invariant 2: the gradient of ", to_string(push), " is not what was computed");
   }
   if (step.is_void && is_quantized(message.compression.type)) return {};  // Its shards may be gone.
-  HeapPool pool;
   const auto parts = step.is_void ? std::vector<ShardPart>() : parts_of(server);
   const Payload dense = parameter_server::split_payload(payload, message.row_bytes).dense;
-  const auto gradient = parameter_server::decode_push(message.compression, dense, parts, pool);
+  const auto gradient = parameter_server::fixtures::decode_push(message.compression, dense, parts);
   if (!gradient) return cat("invariant 2: ", to_string(gradient.error()));
   Payload& kept = step.gradient[server];
   if (kept && !same_bits(floats(kept), floats(*gradient))) {

@@ -52,10 +52,14 @@ class CodeWordEncoder final : public GradientEncoder {
 class CodeWordMerger final : public PushMerger {
  public:
   CodeWordMerger(const protocol::Configure& configure, std::unique_ptr<coding::GradientCode> code)
-      : size_(configure.count), coding_(configure.coding), code_(std::move(code)) {}
+      : size_(configure.count),
+        coding_(configure.coding),
+        code_(std::move(code)),
+        is_plain_sum_(sends_group_sums(*code_)) {}
 
-  Status check(const protocol::Push&, const Payload& payload, Version) override {
-    const std::size_t bytes = size_of(payload);
+  Status check(const protocol::Push&, const DenseValues& values, Version) override {
+    if (!is_plain_sum_ && !values.pieces.empty()) return fail(no_lossy_pushes());
+    const std::size_t bytes = values.plain_size();
     const std::size_t wanted =
         coding::component_length(size_, code_->shape().components) * sizeof(float);
     if (bytes == wanted) return {};
@@ -65,22 +69,31 @@ class CodeWordMerger final : public PushMerger {
   Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                const Take& take) override {
     std::vector<std::uint32_t> survivors;
-    std::vector<std::span<const float>> words;
+    std::vector<const HeldPush*> ordered;
     for (const HeldPush* push : pushes) {
       const auto slot = slot_in(coding_, push->push.worker);
       if (!slot) return invalid("told to apply the push of a spare worker");
       const auto place = std::ranges::lower_bound(survivors, *slot);
-      words.insert(words.begin() + (place - survivors.begin()), floats(push->payload));
+      ordered.insert(ordered.begin() + (place - survivors.begin()), push);
       survivors.insert(place, *slot);
     }
     const auto decoding = code_->decoding_of(survivors);
     if (!decoding) return fail(decoding.error());
     const float divisor = optim::weight_of(update.weight, update.largest);
-    coding::decode_in_blocks(**decoding, words, size_,
-                             [&](std::size_t first, std::span<float> sum) {
-                               for (float& value : sum) value /= divisor;
-                               take(first, sum);
-                             });
+    if (is_plain_sum_) {
+      optim::Mean mean(size_, divisor);
+      for (std::size_t i = 0; i < ordered.size(); ++i) {
+        const auto weight = static_cast<float>((*decoding)->at(0, i));
+        if (weight != 0) ordered[i]->values().add_to(mean, weight);
+      }
+      take(0, mean);
+      return {};
+    }
+    std::vector<std::span<const float>> words;
+    for (const HeldPush* push : ordered) words.push_back(floats(push->payload));
+    coding::decode_in_blocks(
+        **decoding, words, size_,
+        [&](std::size_t first, std::span<float> sum) { take(first, optim::Mean(sum, divisor)); });
     return {};
   }
 
@@ -88,6 +101,7 @@ class CodeWordMerger final : public PushMerger {
   std::size_t size_;
   protocol::Coding coding_;
   std::unique_ptr<coding::GradientCode> code_;
+  bool is_plain_sum_;  // See sends_group_sums().
 };
 
 }  // namespace

@@ -78,9 +78,9 @@ TEST(DecomposedPush, IsShortAndHasTheSameBitsWhoeverAnswers) {
 TEST(DecomposedPush, IsCheckedWhenItArrives) {
   const auto merger =
       library().merger({.count = 4, .coding = {"lowrank(frc:s=1)", 2, 5}, .tensors = {{2, 2}}});
-  EXPECT_TRUE((*merger)->check({}, payload_of({1, /*row*/ 1, 5, 6, 7}), 0));
-  EXPECT_FALSE((*merger)->check({}, payload_of({1, /*row*/ 2, 5, 6, 7}), 0));
-  EXPECT_FALSE((*merger)->check({}, nullptr, 0));
+  EXPECT_TRUE((*merger)->check({}, {payload_of({1, /*row*/ 1, 5, 6, 7})}, 0));
+  EXPECT_FALSE((*merger)->check({}, {payload_of({1, /*row*/ 2, 5, 6, 7})}, 0));
+  EXPECT_FALSE((*merger)->check({}, {nullptr}, 0));
 }
 
 // Every worker depends on each partition: so a failure ends the worker, and says where.

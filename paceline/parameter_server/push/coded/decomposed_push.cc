@@ -67,7 +67,9 @@ class DecompositionMerger final : public PushMerger {
 
   std::vector<std::uint32_t> ranks() const override { return tracker_.at(updates_); }
 
-  Status check(const protocol::Push&, const Payload& payload, Version) override {
+  Status check(const protocol::Push&, const DenseValues& values, Version) override {
+    if (!values.pieces.empty()) return fail(no_lossy_pushes());
+    const Payload& payload = values.payload;
     if (size_of(payload) % sizeof(float) != 0) return invalid("its code word ends within a float");
     return coding::check_decomposed(floats(payload), tensors_);
   }

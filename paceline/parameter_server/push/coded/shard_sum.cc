@@ -44,13 +44,7 @@ void ShardSum::decode(Decoder decoder, Words words, core::Outbox& out) {
 
 void ShardSum::take_mean(const protocol::Update& update, const PushMerger::Take& take) const {
   const float divisor = optim::weight_of(update.weight, update.largest);
-  const std::span sum(state_->values);
-  std::vector<float> mean(coding::kDecodeBlock);
-  for (std::size_t at = 0; at < sum.size(); at += coding::kDecodeBlock) {
-    const auto block = sum.subspan(at, std::min(coding::kDecodeBlock, sum.size() - at));
-    std::ranges::transform(block, mean.begin(), [=](float value) { return value / divisor; });
-    take(at, std::span(mean).first(block.size()));
-  }
+  take(0, optim::Mean(state_->values, divisor));
 }
 
 }  // namespace paceline::parameter_server::coded

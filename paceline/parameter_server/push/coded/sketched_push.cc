@@ -104,9 +104,10 @@ class SketchMerger final : public PushMerger {
 
   std::vector<std::uint32_t> ranks() const override { return shard_.ranks; }
 
-  Status check(const protocol::Push& push, const Payload& payload, Version version) override {
+  Status check(const protocol::Push& push, const DenseValues& values, Version version) override {
+    if (!values.pieces.empty()) return fail(no_lossy_pushes());
     if (push.mixing == hash_of(shard_.ranks, version))
-      return check_size(*shard_.word, size_of(payload));
+      return check_size(*shard_.word, size_of(values.payload));
     return invalid("its sketches have another version or other ranks");
   }
 

@@ -1,5 +1,3 @@
-#include "paceline/compression/low_rank.h"
-
 #include <bit>
 #include <cmath>
 #include <numbers>
@@ -9,11 +7,13 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/random.h"
-#include "paceline/compression/bits.h"
-#include "paceline/compression/signs.h"
+#include "paceline/optim/mean.h"
+#include "paceline/parameter_server/quantization/push_codec.h"
 
-namespace paceline::compression::low_rank_test {
+namespace paceline::parameter_server::low_rank_test {
 
+using kernels::kSignTile;
+using processing::serial_processor;
 using Floats = std::vector<float>;
 
 constexpr TensorShape kShape{45, 70};  // Neither a factor nor the last tile is whole.
@@ -26,11 +26,24 @@ Floats noise(std::size_t count, std::uint64_t seed = 1) {
   return values;
 }
 
+struct LowRankFormat {
+  TensorShape shape;
+  std::uint32_t rank = 0;
+  bool has_scales = false;
+
+  std::vector<kernels::Piece> pieces() const {
+    return {{kernels::Encoding::LowRank, shape.rows, shape.columns, rank, has_scales}};
+  }
+};
+
 Floats round_trip(const LowRankFormat& format, std::uint32_t seed, const Floats& values) {
-  std::vector<std::byte> bytes(low_rank_size(format));
-  EXPECT_TRUE(encode_low_rank(format, seed, values, bytes));
+  const std::vector<kernels::Piece> pieces = format.pieces();
+  std::vector<std::byte> bytes(pieces[0].size());
+  EXPECT_TRUE(encode_push(serial_processor(), pieces, seed, values, bytes));
+  optim::Mean mean(values.size(), 1);
+  mean.add(bytes, pieces, 1);
   Floats decoded(values.size());
-  decode_low_rank(format, bytes, decoded);
+  optim::store(serial_processor(), mean, decoded);
   return decoded;
 }
 
@@ -58,14 +71,13 @@ std::vector<double> by_definition(const std::vector<double>& block) {
 
 TEST(Signs, AgreeWithTheDefinition) {
   const Floats values = noise(kSignTile);
-  std::vector<std::byte> bytes(signs_size(kSignTile));
+  std::vector<kernels::Byte> bytes(kernels::signs_size(kSignTile));
   Floats decoded(kSignTile);
-  encode_signs(7, values, bytes);
-  decode_signs(7, bytes, decoded);
+  Floats flips(kernels::kSignFlips);
+  kernels::draw_flips(7, flips.data());
+  kernels::encode_signs(flips.data(), values.data(), kSignTile, bytes.data());
+  kernels::decode_signs(flips.data(), bytes.data(), kSignTile, decoded.data());
 
-  Floats flips(2 * 128);
-  Rng rng = Rng(7).stream("rotation");
-  draw_signs(rng, flips);
   const auto flipped = [&](std::vector<double> block, std::size_t round) {
     for (std::size_t i = 0; i < 128; ++i) block[i] *= static_cast<double>(flips[128 * round + i]);
     return block;
@@ -144,11 +156,11 @@ TEST(LowRank, KeepsZerosAndRefusesWhatIsNotFinite) {
   const LowRankFormat format{kShape, 4, true};
   Floats values(kShape.size());
   EXPECT_EQ(round_trip(format, 1, values), values);
-  std::vector<std::byte> bytes(low_rank_size(format));
+  std::vector<std::byte> bytes(format.pieces()[0].size());
   for (const float bad : {NAN, -INFINITY, 3e38F}) {
     values[9] = bad;
-    EXPECT_FALSE(encode_low_rank(format, 1, values, bytes));
+    EXPECT_FALSE(encode_push(serial_processor(), format.pieces(), 1, values, bytes));
   }
 }
 
-}  // namespace paceline::compression::low_rank_test
+}  // namespace paceline::parameter_server::low_rank_test
