@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cmath>
 #include <utility>
 
 #include "paceline/base/copy.h"
@@ -27,6 +28,10 @@ void each_piece(parameter_server::Shards shards, std::uint64_t offset, std::uint
   }
 }
 
+std::uint64_t leading_buffer_floats(std::span<const Tensor> tensors) {
+  return float_count({tensors.begin(), std::ranges::find_if(tensors, is_trained, &Tensor::kind)});
+}
+
 Status check_rows(const core::Table& table, std::span<const std::int64_t> rows,
                   std::size_t floats) {
   const auto outside = std::ranges::find_if(
@@ -40,8 +45,12 @@ Status check_rows(const core::Table& table, std::span<const std::int64_t> rows,
 
 }  // namespace
 
-Exchange::Exchange(parameter_server::TrainerInfo info, parameter_server::OptimizerStart start)
-    : info_(std::move(info)), optimizer_start_(std::move(start)) {}
+Exchange::Exchange(parameter_server::TrainerInfo info, parameter_server::OptimizerStart start,
+                   processing::Processor& processor)
+    : info_(std::move(info)),
+      buffer_floats_(leading_buffer_floats(info_.tensors)),
+      processor_(processor),
+      optimizer_start_(std::move(start)) {}
 
 // ---- the script's thread ----
 
@@ -95,15 +104,17 @@ bool Exchange::read(std::uint64_t offset, std::span<float> values) {
   return true;
 }
 
-void Exchange::write(std::uint64_t offset, const float* values, std::uint64_t count) {
+std::vector<kernels::Digest> Exchange::write(std::span<const processing::TensorView> tensors,
+                                             float factor) {
   const MutexLock lock(mutex_);
-  each_piece(gradient_, offset, count, [&](std::span<float> piece) {
-    if (values == nullptr) {
-      std::ranges::fill(piece, 0.0F);
-    } else {
-      std::copy_n(std::exchange(values, values + piece.size()), piece.size(), piece.data());
-    }
-  });
+  if (!processing::fits(tensors, gradient_)) return processing::checksums(processor_, tensors);
+  std::vector<kernels::Digest> digests = processing::gather(processor_, tensors, gradient_, factor);
+  for (std::size_t i = 0; i < tensors.size(); ++i) {
+    const auto [values, element, offset, count] = tensors[i];
+    squares_.erase(squares_.lower_bound(offset), squares_.lower_bound(offset + count));
+    if (count > 0 && offset >= buffer_floats_) squares_[offset] = digests[i].squares;
+  }
+  return digests;
 }
 
 void Exchange::announce(std::uint64_t offset) {
@@ -293,6 +304,7 @@ Result<parameter_server::BatchResult> Exchange::compute_gradient(
     parameter_server::Shards gradient) {
   const MutexLock lock(mutex_);
   partitions_.assign(batch.partitions.begin(), batch.partitions.end());
+  squares_.clear();
   tables_ = batch.tables;
   table_gradients_ = batch.table_gradients;
   const protocol::Range positions{batch.begin, batch.count};
@@ -306,7 +318,10 @@ Result<parameter_server::BatchResult> Exchange::compute_gradient(
   table_gradients_ = {};
   if (over_) return fail(Code::Cancelled, "the script has ended");
   if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
-  if (!last_.hyperparameters.empty()) return last_;
+  double squares = 0;
+  for (const auto& [offset, own] : squares_) squares += own;
+  last_.squared_norm = squares;
+  if (!last_.hyperparameters.empty() && std::isfinite(squares)) return last_;
   return invalid("the gradient is not finite", "a smaller learning rate may help");
 }
 

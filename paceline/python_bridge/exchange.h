@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <span>
 #include <string>
@@ -12,6 +13,7 @@
 #include "paceline/core/io.h"
 #include "paceline/parameter_server/push/trainer.h"
 #include "paceline/parameter_server/worker/script_state_client.h"
+#include "paceline/processing/tensor_list.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::python_bridge {
@@ -30,8 +32,8 @@ class Exchange final : public parameter_server::Trainer {
  public:
   // info.dataset_size counts the positions of an epoch. `start` is the state of the script's
   // optimizer.
-  explicit Exchange(parameter_server::TrainerInfo info,
-                    parameter_server::OptimizerStart start = {});
+  explicit Exchange(parameter_server::TrainerInfo info, parameter_server::OptimizerStart start = {},
+                    processing::Processor& processor = processing::serial_processor());
 
   // ---- for the script's thread ----
 
@@ -52,9 +54,9 @@ class Exchange final : public parameter_server::Trainer {
   std::vector<protocol::Range> upcoming(std::size_t max_batches) PACELINE_EXCLUDES(mutex_);
   // Copies some of the parameters with which the open step began. Returns false outside a step.
   bool read(std::uint64_t offset, std::span<float> values) PACELINE_EXCLUDES(mutex_);
-  // Writes `count` floats of the open step's gradient, or zeros for null. Any thread may call this,
-  // and announce(), which works like core::OnFinal.
-  void write(std::uint64_t offset, const float* values, std::uint64_t count)
+  // Gathers tensors into the open step's gradient, times `factor`. Outside a step, the digests have
+  // only the checksums. Any thread may call this, and announce(), which works like core::OnFinal.
+  std::vector<kernels::Digest> write(std::span<const processing::TensorView> tensors, float factor)
       PACELINE_EXCLUDES(mutex_);
   void announce(std::uint64_t offset) PACELINE_EXCLUDES(mutex_);
   // Returns the rows of a table that the model must copy after Write. Null means all rows.
@@ -67,7 +69,7 @@ class Exchange final : public parameter_server::Trainer {
   Status add_rows(std::size_t table, std::span<const std::int64_t> rows,
                   std::span<const float> values) PACELINE_EXCLUDES(mutex_);
   // The script has trained the batch of next(), and has written its whole gradient. It gives the
-  // hyperparameters of each parameter group, or none if the gradient is not finite. `took` is the
+  // hyperparameters of each parameter group, or none if the step has failed. `took` is the
   // time that the script would also need for these samples without Paceline.
   void end_step(std::vector<protocol::Hyperparameters> hyperparameters,
                 const protocol::Reduction& reduction, Duration took) PACELINE_EXCLUDES(mutex_);
@@ -136,6 +138,8 @@ class Exchange final : public parameter_server::Trainer {
 
   const parameter_server::TrainerInfo info_;
   const core::BatchSplit split_ = core::BatchSplit::of(info_.start);
+  const std::uint64_t buffer_floats_;  // They come first in the flat vector.
+  processing::Processor& processor_;
   parameter_server::OptimizerStart optimizer_start_;
   std::vector<Payload> exact_;  // Only the compute thread uses it.
 
@@ -150,6 +154,8 @@ class Exchange final : public parameter_server::Trainer {
   parameter_server::Shards gradient_
       PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
   core::OnFinal on_final_ PACELINE_GUARDED_BY(mutex_);
+  // Squared norms of the trained ranges that the script has written, by their offsets.
+  std::map<std::uint64_t, double> squares_ PACELINE_GUARDED_BY(mutex_);
   // The open step's tables and their gradients. Both are empty outside a step.
   std::span<const core::Table> tables_ PACELINE_GUARDED_BY(mutex_);
   std::span<core::RowGradient> table_gradients_ PACELINE_GUARDED_BY(mutex_);

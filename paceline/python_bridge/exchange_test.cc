@@ -80,16 +80,34 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
     const std::vector into{std::span(gradient).first(2), std::span(gradient).last(1)};
     const auto result = exchange_.compute_gradient({0, 0, 1, cancelled_}, {&from, 1}, into);
     EXPECT_THAT(result.value().hyperparameters, ElementsAre(protocol::Hyperparameters{0.25F}));
+    EXPECT_EQ(result.value().squared_norm, 5);
     exchange_.end({ExitCode::Ok, "enough"});
   });
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_THAT(first, ElementsAre(1, 2, 3));
-  exchange_.write(1, model_.data(), 2);
-  exchange_.write(0, nullptr, 1);
+  using processing::TensorView;
+  exchange_.write(std::vector{TensorView{.values = model_.data(), .count = 3}}, 7);  // Withdrawn.
+  exchange_.write(
+      std::vector{TensorView{.count = 1}, {.values = model_.data(), .offset = 1, .count = 2}}, 1);
   exchange_.end_step({{.rate = 0.25F}}, {}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
   EXPECT_THAT(gradient, ElementsAre(0, 1, 2));
+}
+
+TEST_F(ExchangeTest, AGradientThatIsNotFiniteInFloat32Fails) {
+  std::vector<float> gradient(3);
+  std::thread worker([&] {
+    const std::span<const float> from(gradient);
+    const std::span into(gradient);
+    const auto result = exchange_.compute_gradient({0, 0, 1, cancelled_}, {&from, 1}, {&into, 1});
+    EXPECT_EQ(result ? "" : result.error().what, "the gradient is not finite");
+  });
+  EXPECT_EQ(next(), Answer::Train);
+  double values[] = {1, 1e60, 1};
+  exchange_.write(std::vector{processing::TensorView{values, kernels::Element::Float64, 0, 3}}, 1);
+  exchange_.end_step({{.rate = 0.25F}}, {}, {});
+  worker.join();
 }
 
 TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {

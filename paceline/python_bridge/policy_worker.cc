@@ -85,7 +85,8 @@ Result<std::unique_ptr<PolicyWorker>> PolicyWorker::join(
 
 PolicyWorker::PolicyWorker(runtime::EmbeddedWorker worker, parameter_server::TrainerInfo info,
                            parameter_server::OptimizerStart start)
-    : folder_(worker.folder), exchange_(std::move(info), std::move(start)) {
+    : folder_(worker.folder),
+      exchange_(std::move(info), std::move(start), runtime::live_processor()) {
   if (!exchange_.info().partitions.sizes.empty()) news_.add(cluster::HoldsPartitions{});
   worker.news = &news_;
   worker.on_samples = [this](const protocol::Lease& samples) { exchange_.leased(samples); };

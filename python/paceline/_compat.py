@@ -118,6 +118,12 @@ def write_counts(tensors: Iterable[torch.Tensor]) -> list[int]:
     return [tensor._version for tensor in tensors]
 
 
+def note_writes(tensors: list[torch.Tensor]) -> None:
+    """Raises the version counters of tensors that C++ has written. A graph may have saved their old values."""
+    for some in [tensors] if torch.__version__ >= "2.5" else tensors:
+        torch.autograd.graph.increment_version(some)
+
+
 def after_backward(callback: Callable[[], None]) -> None:
     """Calls back when the running backward pass ends. Call it from a hook of that pass.
 

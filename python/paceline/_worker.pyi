@@ -29,9 +29,9 @@ class HostTensors:
     Views of tensors in the host's memory. Each method passes over them once, skips `others`, and returns the checksum of each tensor's bits.
     """
 
-    def __init__(self, tensors: list, offsets: Sequence[int]) -> None:
+    def __init__(self, tensors: list, offsets: Sequence, indices: Sequence[int] = []) -> None:
         """
-        Tensor i begins at `offsets[i]` of a flat vector. None stands for zeros up to the next offset.
+        A tensor with index i begins at `offsets[i]` of a flat vector. None stands for zeros up to the next offset. Without `indices`, each tensor's index is its position.
         """
 
     @property
@@ -485,14 +485,13 @@ class PolicyWorker:
 
     def read(self, offset: int, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool: ...
 
-    def write(self, offset: int, gradient: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> None: ...
-
-    def write_zeros(self, offset: int, count: int) -> None: ...
+    def write(self, gradients: HostTensors, factor: float) -> list[int]:
+        """Works like `HostTensors.gather`, on the open step's push."""
 
     def announce(self, offset: int) -> None: ...
 
     def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float, seconds: float, loss: float | None = None) -> None:
-        """An empty list of groups says that the gradient is not finite."""
+        """An empty list of groups says that the step has failed."""
 
     def loss(self) -> float | None:
         """

@@ -3,6 +3,7 @@
 #include "paceline/optim/optimizer.h"
 #include "paceline/python_bridge/policy_worker.h"
 #include "paceline/runtime/watchdog.h"
+#include "python/worker/host_tensors.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {
@@ -83,16 +84,11 @@ void bind_batches(PolicyClass& type) {
           "offset"_a, "out"_a, kNoGil)
       .def(
           "write",
-          [](PolicyWorker& self, std::uint64_t offset, const Floats& gradient) {
-            self.exchange().write(offset, gradient.data(), gradient.size());
+          [](PolicyWorker& self, const HostTensors& gradients, float factor) {
+            return checksums_in(self.exchange().write(gradients.views(), factor));
           },
-          "offset"_a, "gradient"_a, kNoGil)
-      .def(
-          "write_zeros",
-          [](PolicyWorker& self, std::uint64_t offset, std::uint64_t count) {
-            self.exchange().write(offset, nullptr, count);
-          },
-          "offset"_a, "count"_a, kNoGil)
+          "gradients"_a, "factor"_a, kNoGil,
+          "Works like `HostTensors.gather`, on the open step's push.")
       .def(
           "announce",
           [](PolicyWorker& self, std::uint64_t offset) { self.exchange().announce(offset); },
@@ -106,7 +102,7 @@ void bind_batches(PolicyClass& type) {
           },
           "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, "seconds"_a,
           "loss"_a.none() = nb::none(), kNoGil,
-          "An empty list of groups says that the gradient is not finite.")
+          "An empty list of groups says that the step has failed.")
       .def(
           "loss", [](PolicyWorker& self) { return self.exchange().loss(); }, kNoGil,
           "Returns the mean loss of the last update's pushes, if they all have one.");

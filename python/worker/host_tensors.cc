@@ -65,12 +65,15 @@ std::vector<kernels::Word> run_pass(const HostTensors& self, const std::vector<F
 
 }  // namespace
 
-HostTensors::HostTensors(const nb::list& tensors, const std::vector<std::size_t>& offsets) {
+HostTensors::HostTensors(const nb::list& tensors, const nb::sequence& offsets,
+                         const std::vector<std::size_t>& indices) {
   for (const nb::handle tensor : tensors) {
     const std::size_t position = views_.size();
-    const std::size_t offset = offsets.at(position);
+    const std::size_t index = indices.empty() ? position : indices.at(position);
+    const auto offset = nb::cast<std::size_t>(offsets[index]);
     if (tensor.is_none()) {
-      views_.push_back({.offset = offset, .count = offsets.at(position + 1) - offset});
+      views_.push_back(
+          {.offset = offset, .count = nb::cast<std::size_t>(offsets[index + 1]) - offset});
       continue;
     }
     const nb::object& capsule = capsules_.emplace_back(capsule_of(tensor));
@@ -94,9 +97,10 @@ void bind_host_tensors(nb::module_& module) {
   nb::class_<HostTensors>(module, "HostTensors",
                           "Views of tensors in the host's memory. Each method passes over them "
                           "once, skips `others`, and returns the checksum of each tensor's bits.")
-      .def(nb::init<const nb::list&, const std::vector<std::size_t>&>(), "tensors"_a, "offsets"_a,
-           "Tensor i begins at `offsets[i]` of a flat vector. None stands for zeros up to the next "
-           "offset.")
+      .def(nb::init<const nb::list&, const nb::sequence&, const std::vector<std::size_t>&>(),
+           "tensors"_a, "offsets"_a, "indices"_a = std::vector<std::size_t>(),
+           "A tensor with index i begins at `offsets[i]` of a flat vector. None stands for zeros "
+           "up to the next offset. Without `indices`, each tensor's index is its position.")
       .def_prop_ro("others", &HostTensors::others,
                    "Positions of the tensors that are on a device, sparse or strided.")
       .def("gather", run_pass<processing::gather>, "vectors"_a, "factor"_a = 1.0,

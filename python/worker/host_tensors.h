@@ -13,8 +13,10 @@ namespace paceline::python {
 // their memory alive. The constructor and the destructor need the GIL.
 class HostTensors {
  public:
-  // Tensor i begins at offsets[i] of a flat vector. None stands for zeros up to offsets[i + 1].
-  HostTensors(const nb::list& tensors, const std::vector<std::size_t>& offsets);
+  // A tensor with index i begins at offsets[i] of a flat vector. None stands for zeros up to
+  // offsets[i + 1]. Without `indices`, a tensor's index is its position in the list.
+  HostTensors(const nb::list& tensors, const nb::sequence& offsets,
+              const std::vector<std::size_t>& indices);
 
   // There is one view for each tensor. Those of others() are empty.
   std::span<const processing::TensorView> views() const { return views_; }

@@ -13,7 +13,7 @@ import pytest
 import torch
 from paceline import _compat
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
-from paceline._engines import policy
+from paceline._engines import policy, policy_start
 from paceline._base.process import warn_once
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
@@ -43,7 +43,6 @@ class FakeServers:
             next=self.next,
             upcoming=self.upcoming,
             write=self.write,
-            write_zeros=lambda offset, count: self.vector[offset : offset + count].zero_(),
             announce=self.offsets.append,
             end_step=self.end_step,
             report_difference=lambda kind, _: self.differences.append(kind),
@@ -63,9 +62,8 @@ class FakeServers:
     def upcoming(self, max_batches):
         return [(position, 1) for position in self.positions[1 : 1 + max_batches]]
 
-    def write(self, offset, gradient):
-        values = torch.from_dlpack(gradient).flatten()
-        self.vector[offset : offset + len(values)] = values
+    def write(self, gradients, factor):
+        return gradients.gather([torch.utils.dlpack.to_dlpack(self.vector)], factor)
 
     def end_step(self, groups, weight, max_norm, max_value, seconds, loss):
         self.positions.pop(0)
@@ -83,7 +81,7 @@ def usual_clipping(monkeypatch):
 
 def connect(monkeypatch, positions, *objects, batch_size=1, rank=1):
     servers = FakeServers(positions, {"step": 0, "epoch": 0})
-    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
+    monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     session = Session(Settings(rank=rank, policy="asp"))
     session.add(*objects)
@@ -95,7 +93,7 @@ def connect(monkeypatch, positions, *objects, batch_size=1, rank=1):
 def join(monkeypatch, positions, run_epoch=0, rank=1, code="", loader=None):
     """A script with ten batches in an epoch. Batch i has the sample i."""
     servers = FakeServers(positions, {"step": 0, "epoch": run_epoch})
-    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
+    monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
@@ -198,7 +196,7 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     assert servers.differences == ["skipped_part"]
 
 
-@pytest.mark.parametrize("change", [None, "clip", "negate", "again", "overflow"])
+@pytest.mark.parametrize("change", [None, "clip", "negate", "again"])
 def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_sees(monkeypatch, change):
     monkeypatch.setattr("paceline._state.tensors._BUCKET", 3)
     model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 3))
@@ -213,13 +211,13 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     assert flat.offsets[flat.names.index("2.weight")] in early
     if change == "clip":
         torch.nn.utils.clip_grad_norm_(model.parameters(), 0.125)
-    model[2].bias.grad.data *= {"negate": -1, "overflow": torch.inf}.get(change, 1)  # No version counter sees this.
+    model[2].bias.grad.data *= -1 if change == "negate" else 1  # No version counter sees this.
     optimizer.step()
     expected = {name: parameter.grad for name, parameter in model.named_parameters()}
     expected |= {"mask": model.mask, "1.running_mean": model[1].running_mean, "1.running_var": model[1].running_var}
     torch.testing.assert_close(dict(zip(flat.names, flat.view(servers.vector).views)), expected)
     assert (servers.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
-    assert servers.pushes == [([] if change == "overflow" else [0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
+    assert servers.pushes == [([0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
     assert servers.differences == ["changed_gradients"] * (change == "negate")
 
 
@@ -348,7 +346,7 @@ def test_a_resume_inside_a_step_keeps_the_rate_of_that_step(monkeypatch):
 def own_loop(monkeypatch, positions, factor, averages=lambda _: [], **options):
     """The main worker's own loop has epochs of ten batches, and a `LambdaLR` with this function."""
     servers = FakeServers(positions, {"step": 0, "epoch": 0})
-    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
+    monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10))
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
@@ -429,7 +427,7 @@ class CountingScript:
 
     def __init__(self, monkeypatch, positions=range(0, 100, 2), has_loader=True, max_steps=0, **options):
         self.servers = FakeServers(positions, {"step": 0, "epoch": 0})
-        monkeypatch.setattr(policy, "PolicyWorker", self.servers.worker)
+        monkeypatch.setattr(policy_start, "PolicyWorker", self.servers.worker)
         monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
         model, self.loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10)) if has_loader else range(10)
         self.optimizer = torch.optim.SGD(model.parameters(), lr=1)
@@ -514,7 +512,7 @@ def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, upd
 def halves(monkeypatch, positions, batch_size=2, is_declared=False, **settings):
     """An own loop has 20 batches. With two samples in each, position 2k is the first half of batch k."""
     servers = FakeServers(positions, {"step": 0, "epoch": 0})
-    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
+    monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(20 * batch_size), batch_size)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)

@@ -42,7 +42,7 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     model.read(flat)
     assert flat.vector.equal(values())
     merged = flat.vector.add_(0.001).clone()
-    assert pull.store(merged.split(31), model).equal(pull.checksums(model))
+    assert pull.store(merged.split(31), model) == pull.checksums(model)
     assert values().equal(merged.to(dtype).float())
 
 

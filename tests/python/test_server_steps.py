@@ -5,7 +5,7 @@ import torch
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Part
 from paceline._base.environment import Settings
-from paceline._engines import policy
+from paceline._engines import policy_start
 from paceline._engines.buffers import BufferValues
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
@@ -24,7 +24,7 @@ class Script:
         self.servers = servers = FakeServers([0, 8], {"step": 0, "epoch": 0})
         servers.worker.next = lambda until: (servers.next(until)[0], (servers.positions[0], samples))
         servers.worker.end_step = lambda groups, *rest: self._end_step(groups, *rest)
-        monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
+        monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
         monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
         self.session = Session(Settings(**{"policy": "asp"} | settings))
         self.session.add(model, *optimizers)
@@ -101,7 +101,7 @@ def test_a_hook_may_clip_but_may_not_change_the_gradient_of_a_part(monkeypatch):
 def test_another_worker_sends_its_buffers_only_if_the_main_one_may_miss_steps(monkeypatch, settings, sends):
     model, optimizer = linear()
     model.register_buffer("range", torch.tensor([torch.inf, -torch.inf]))
-    skipped, hyperparameters = [], policy.Hyperparameters
+    skipped, hyperparameters = [], policy_start.Hyperparameters
     monkeypatch.setattr(
         "paceline._engines.server_optimizer.Hyperparameters",
         lambda **group: skipped.extend(group["skipped"]) or hyperparameters(**group),

@@ -6,17 +6,13 @@ whole batches.
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import dataclasses
 import functools
-import io
 import itertools
 import json
 import math
 import sys
 import time
-import zlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Literal, cast
 
@@ -24,30 +20,24 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
-from paceline._base import advice, process, saving
+from paceline._base import process, saving
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
-from paceline._data.order import Order
-from paceline._engines import pull
+from paceline._engines import policy_start, pull
 from paceline._engines.buffers import pushed_buffers
 from paceline._engines.main_loop import MainRates, check_counter
 from paceline._engines.main_script import ENDED_EARLY, MainScript
+from paceline._engines.optimizer_calls import OptimizerCalls
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
 from paceline._engines.result import TrainingResult
-from paceline._engines.server_optimizer import WAY_OUT, GroupOptions, ServerOptimizer, unscaling
+from paceline._engines.server_optimizer import GroupOptions, ServerOptimizer, unscaling
 from paceline._engines.tables import sent_whole, tables_of
 from paceline._engines.weight_guard import WeightGuard
-from paceline._state import state
 from paceline._state.replica import Replica
-from paceline._state.tensors import FlatModel
-from paceline._worker import Answer, Hyperparameters, PolicyWorker
-from paceline.errors import InvalidArgument
+from paceline._worker import Answer
 
-_MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
 _MAX_DIAGNOSTIC = 500  # Characters. protocol::Finding allows 2000 bytes.
-_MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
-_ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 _FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
 _LAST_PULL_WAITS = 30  # Waits of 100 ms for the last step's weights, before the script fetches them.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
@@ -55,76 +45,6 @@ _LATE_UPDATE = (
     "an optimizer has left out its step in a batch. The servers still apply the other optimizers' steps, "
     "but your script sees those only in its next batch"
 )
-
-
-def _check_wrappers(replica: Replica) -> None:
-    """Raises InvalidArgument if the script wraps its optimizer in one that the servers do not know."""
-    if wrappers := replica.unknown_wrappers:
-        raise InvalidArgument(
-            f"under {advice.SERVER_OPTION} the servers cannot apply the wrapper {type(wrappers[0]).__name__}",
-            f"leave out {advice.SERVER_OPTION}",
-        )
-
-
-def _check_repeatable(replica: Replica) -> None:
-    """The servers decode a wrong sum if two workers compute different gradients for one batch."""
-    if replica.order is None:
-        fix = advice.choose("give the loader to paceline.prepare(), or leave out --code", "leave out --code")
-        raise InvalidArgument("a gradient code needs a shared DataLoader", fix)
-    if replica.scalers:
-        raise InvalidArgument(
-            "a gradient code cannot use a GradScaler, because the workers' scales differ", "leave out --code"
-        )
-
-
-def _check_no_tables(model: FlatModel) -> None:
-    """The coordinator has the same rule, but the script can name the table."""
-    if tables := model.names[model.dense_count :]:
-        raise InvalidArgument(
-            f"a gradient code cannot send the rows of the sparse table {tables[0]}",
-            "use --sync bsp or --sync elastic_bsp, or use sparse=False. On partitioned data, frc takes tables too",
-        )
-
-
-def _shuffling_text(order: object) -> str:
-    """Returns the states from which the script shuffles. Without them, the run's seed decides the order."""
-    states = order.shuffling_states() if isinstance(order, Order) else None
-    if not states:
-        return ""
-    file = io.BytesIO()
-    state.pack(states, lambda _: file)
-    text = base64.b64encode(zlib.compress(file.getvalue())).decode()
-    return text if len(text) <= _MAX_SHUFFLING else ""
-
-
-@dataclasses.dataclass
-class _Update:
-    """The calls of the script's optimizers in the open window. The last one sends the push."""
-
-    stepped: list[Optimizer] = dataclasses.field(default_factory=list)
-    taken: list[Optimizer] = dataclasses.field(default_factory=list)  # Those that no GradScaler has told to skip.
-    weight: float = 0.0
-    has_later_backward: bool = False  # Whether a backward pass has followed one of the calls.
-    loss: float | None = None  # Result of `share_loss`.
-    is_applied: bool = False  # Whether the weights of a later step have arrived.
-    first_gradients: Sequence[torch.Tensor | None] = ()  # The model's gradients at the first of several calls.
-
-    def add(self, optimizer: Optimizer, replica: Replica) -> None:
-        """Raises InvalidArgument unless the servers can apply all calls as one update."""
-        if optimizer in self.stepped:
-            raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} a batch has one optimizer.step(), and this one has more", WAY_OUT
-            )
-        gradients = replica.model.gradients() if len(replica.optimizers) > 1 else ()
-        pairs = zip(self.first_gradients, gradients)
-        if self.has_later_backward or any(now is not None and now is not first for first, now in pairs):
-            raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} all optimizers step together, "
-                "but this script computes gradients between their steps",
-                WAY_OUT,
-            )
-        self.first_gradients = self.first_gradients or gradients
-        self.stepped.append(optimizer)
 
 
 class PolicyBackend:
@@ -143,18 +63,12 @@ class PolicyBackend:
     replicates: Literal[False] = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
-        _check_wrappers(replica)
-        if enrollment.is_decoded:
-            _check_repeatable(replica)
-            _check_no_tables(replica.model)
+        policy_start.check_script(enrollment, replica)
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
-        is_divisible = 2 * enrollment.min_part <= enrollment.global_batch <= _MAX_POSITIONS
-        self._step_positions = enrollment.global_batch if is_divisible else 1
-        self._has_groups = enrollment.data_set is not None and len(enrollment.data_set["sizes"]) > 1
-        if self._has_groups:  # The partitions divide each step, so the run must never take it for a whole batch.
-            self._step_positions = max(2, min(enrollment.global_batch, _MAX_POSITIONS))
+        self._step_positions = policy_start.step_positions(enrollment)
+        self._has_groups = policy_start.has_groups(enrollment)
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._began = time.perf_counter()
         self._resumed = self._began  # Time at which the script last got a part or new weights.
@@ -165,7 +79,7 @@ class PolicyBackend:
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
-        self._update = _Update()
+        self._update = OptimizerCalls()
         # Whether the script has ended a window without a step of each optimizer, and the run does not know that yet.
         self._has_unreported_end = False
         self._is_over = False
@@ -175,7 +89,7 @@ class PolicyBackend:
             check_counter(settings, has_whole_batches=self._step_positions == 1)
         self._own_weights = replica.model.sample(2)
         self._last_step = replica.progress.run_start + enrollment.last_step if enrollment.last_step else 0
-        self._worker = self._join(settings)
+        self._worker = policy_start.join(settings, enrollment, replica, self._servers, self._limit())
         process.at_exit(lambda _: self._worker.leave())  # Its thread must end even if `finish` is never called.
         report_difference = functools.partial(self.report, Effect.DIFFERENCE)
         self._tables = tables_of(self._worker, replica.model)
@@ -183,7 +97,6 @@ class PolicyBackend:
         self._push = Push(
             self._worker, replica, self._tables, report_difference, self._warn, overlaps=not enrollment.is_decoded
         )
-        self._push.take_over_clipping()
         self._guard = WeightGuard(replica.model, self._tables, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
@@ -215,9 +128,10 @@ class PolicyBackend:
             self.result.confirm(self._step_of_weights())
         if not self._has_position:
             self._has_position = True
-            self._adopt_start()
-            if self._state.begin():
-                self._is_restored = True
+            self._is_restored |= policy_start.adopt_start(
+                self._worker.start(), self._enrollment.epoch_steps, self._replica
+            )
+            self._is_restored |= self._state.begin()
         part = self._part(*self._batch)
         if self._is_restored:
             self._is_restored = False
@@ -316,7 +230,7 @@ class PolicyBackend:
         self._trained_epoch = self._replica.progress.epoch
         missing = [optimizer for optimizer in self._replica.optimizers if optimizer not in self._update.stepped]
         if not missing:
-            self._update = _Update()
+            self._update = OptimizerCalls()
             return
         if self._update.stepped or self._replica.progress.open_steps:
             self._servers.check_skipped(missing)
@@ -382,82 +296,6 @@ class PolicyBackend:
 
     def abandon(self) -> None:
         self._worker.leave()
-
-    def _join(self, settings: Settings) -> PolicyWorker:
-        model, progress, servers = self._replica.model, self._replica.progress, self._servers
-        vectors, scalars = servers.export_state()
-        description = dataclasses.asdict(settings) | {
-            "tensors": servers.describe(),
-            "untrained": model.frozen_hash(),
-            "epoch_positions": self._step_positions
-            * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
-            "last_step": self._limit(),  # All workers meet there, even if the schedule turns out to count epochs.
-            "data_set": self._enrollment.data_set,
-            "reads_ahead": 0 if settings.code or self._has_groups else self._enrollment.reads_ahead,
-            "start": {
-                "step": progress.run_start,
-                "epoch": progress.epoch,
-                "epoch_step": progress.run_start - progress.epoch_start if self._enrollment.epoch_steps else 0,
-                "batch_size": self._enrollment.samples or None,
-                "batch_positions": self._step_positions,
-                "least_part": self._enrollment.min_part,
-                "shuffling": _shuffling_text(self._replica.order),
-                "batching": self._enrollment.batching,
-                "may_count": self._enrollment.auditing.may_count,
-            },
-            "scalars": scalars,
-            "profile": self._enrollment.profile,
-            "weight_bytes": self._enrollment.weight_bytes,
-            "training_bytes": 0,  # The servers hold the optimizer's state.
-        }
-        groups = [Hyperparameters(**config) for config in servers.configs]
-        return PolicyWorker.join(json.dumps(description), groups, to_dlpack(vectors))
-
-    def _adopt_start(self) -> None:
-        """The stream begins where the run's first script began.
-
-        This script may have begun elsewhere, from a file of its own.
-        """
-        step, epoch, epoch_step = self._read_start()
-        progress, epoch_steps = self._replica.progress, self._enrollment.epoch_steps
-        if not epoch_steps:
-            self._adopt_start_of_unsized_epochs(step, epoch)
-            return
-        epoch_start = step - epoch_step + (progress.epoch - epoch) * epoch_steps
-        if step == progress.run_start and epoch_start == progress.epoch_start:
-            return
-        # Such a script's schedulers have counted the steps of the earlier epochs.
-        has_resumed_by_epoch_only = progress.step == step and progress.epoch != epoch
-        if has_resumed_by_epoch_only:
-            progress.step = progress.updates = epoch_start
-        progress.run_start = step
-        progress.epoch_start = epoch_start
-        self._is_restored = True
-
-    def _adopt_start_of_unsized_epochs(self, step: int, epoch: int) -> None:
-        progress = self._replica.progress
-        if step != progress.run_start:
-            progress.run_start = step
-            self._is_restored = True
-        knows_own_epoch = progress.epoch_start != 0
-        if not knows_own_epoch and epoch != progress.epoch:
-            progress.epoch = epoch
-            self._is_restored = True
-
-    def _read_start(self) -> tuple[int, int, int]:
-        """Adopts the first script's shuffling. Returns its first step, its epoch, and its step within that epoch."""
-        text, order = self._worker.start(), self._replica.order
-        try:
-            start = json.loads(text)
-            step, epoch, epoch_step = int(start["step"]), int(start["epoch"]), int(start.get("epoch_step", 0))
-            if isinstance(order, Order) and start.get("shuffling"):
-                packed = io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"])))
-                order.share(epoch, state.load(state.unpack(packed)))
-        except Exception:  # Bytes from a peer can make the parsers raise anything.
-            raise InvalidArgument(
-                f"the run has begun at {text!r:.80}", "use the same script and version of Paceline on all machines"
-            ) from None
-        return step, epoch, epoch_step
 
     def _part(self, position: int, count: int) -> Part:
         step, begin = divmod(position, self._step_positions)
@@ -548,9 +386,10 @@ class PolicyBackend:
         else:
             push.skip()
             options = [{**config, "lr": 0.0} for config in self._servers.configs]
-        is_finite = push.is_finite and math.isfinite(update.weight)
-        groups = self._servers.with_skipped(options, push.present) if is_finite else []
-        self._worker.end_step(groups, update.weight, push.max_norm, push.max_value, seconds, update.loss)
+        groups = self._servers.with_skipped(options, push.present) if math.isfinite(update.weight) else []
+        self._worker.end_step(
+            groups, update.weight, push.clipping.max_norm, push.clipping.max_value, seconds, update.loss
+        )
 
     def _report_timing(self, ends_loop: bool) -> None:
         """Sends the script's time outside its steps, for the estimate of the speed-up.
@@ -597,7 +436,7 @@ class PolicyBackend:
             if self._main and self._settings.is_main_now and not self._update.stepped:
                 self._main.before_push(self._part(*self._batch).step)
             self._end_push(seconds)
-            self._update = _Update()
+            self._update = OptimizerCalls()
         while True:
             if not is_in_step:
                 self._state.send_if_requested()

@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
-import functools
+import bisect
 import itertools
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import operator
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import cast
 
 import torch
-from torch.utils.dlpack import to_dlpack
 
-from paceline import _compat, _patches
+from paceline import _compat
 from paceline._base import transfers
+from paceline._engines.clipping import Clipping, values_of
 from paceline._engines.tables import Table
 from paceline._state.replica import Replica
-from paceline._state.tensors import chunks_of
-from paceline._worker import PolicyWorker
+from paceline._state.tensors import chunks_of, transfer_dtype
+from paceline._worker import HostTensors, PolicyWorker
 
-_Parameters = torch.Tensor | Iterable[torch.Tensor]  # What PyTorch's clipping functions take.
+_Tensors = dict[int, torch.Tensor | None]  # By their ascending indices. None stands for zeros.
 
-_ROUNDING = 0.01  # Relative error of a norm in bfloat16.
 _CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
 _HOW_TO_CLIP = "To clip, call torch.nn.utils.clip_grad_norm_ once, with all parameters and the 2-norm"
 _NO_CLIPPING = "The servers cannot clip only the dense layers of a model with sparse tables"
@@ -33,21 +34,11 @@ class Push:
     """The gradient of one window, on its way to the servers.
 
     A bucket is sent as soon as the backward pass has completed it. But the script may change its gradients until its
-    step, and no hook shows that. So the push compares each tensor's sum at the step. After a change it writes all
-    again, and no longer overlaps.
+    step, and no hook shows that. So the push compares each tensor's checksum at the step. After a change it writes all
+    again, and no longer overlaps. C++ reads the tensors on the host, and PyTorch stages the others.
 
     Each optimizer's step takes the gradients of its own parameters, because the script may clear them before the next
-    optimizer steps.
-
-    Attributes
-    ----------
-    present
-        Indices of the buffers and the gradients that the push has taken in this window.
-    is_finite
-        Whether all these gradients are finite.
-    max_norm, max_value
-        The clipping that the script has asked for in this window, or 0. The servers apply it to the mean of the
-        pushes.
+    optimizer steps. `present` has the indices of the buffers and the gradients that the push has taken.
     """
 
     def __init__(
@@ -62,250 +53,139 @@ class Push:
         self._worker, self._replica, self._model = worker, replica, replica.model
         self._tables, self._report, self._warn = tables, report, warn
         self._overlaps = overlaps and not tables and len(replica.optimizers) == 1
+        self._parameters = dict(enumerate(self._model.parameters, self._model.buffer_count))
         self.present: set[int] = set()
-        self.is_finite = True
-        self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
+        self._complete: set[int] = set()  # Tensors that the window's last backward pass has reached.
+        self._unnoted: set[int] = set()  # Those of them that have no checksum yet.
+        self._sums: dict[int, int] = {}  # Checksums after the backward pass.
+        self._other_sums: dict[int, torch.Tensor] = {}  # Sums of the gradients that C++ cannot read.
         self._unsent = len(self._model.buckets)
-        # Whether the script's own norm has matched the Euclidean norm, by which the servers clip.
-        self._is_euclidean = False
-        self._is_clipping = False  # Whether a clipping function is running.
-        self.max_norm = self.max_value = 0.0
-
-    def take_over_clipping(self) -> None:
-        """Patches PyTorch's clipping functions, which all frameworks use, so that the servers clip in place of the
-        script. The script may have imported them by name long ago.
-        """
-        wrappers: dict[str, Callable[..., object]] = {
-            "clip_grad_norm_": self._clip_norm,
-            "clip_grad_value_": self._clip_value,
-            "clip_grads_with_norm_": self._clip_with_norm,  # since PyTorch 2.6
-        }
-        for name, wrapper in wrappers.items():
-            if not hasattr(torch.nn.utils, name):
-                continue
-            if cell := _compat.decorated_cell(getattr(torch.nn.utils, name)):
-                _patches.CLIPPING.wrap_inside(name, cell, functools.partial(self._clip, wrapper))
-            else:  # Another package has replaced the function.
-                _patches.CLIPPING.wrap(torch.nn.utils, name, functools.partial(self._clip, wrapper))
+        self.clipping = Clipping(self._model, lambda: bool(self._complete) and not self.present)
 
     def begin(self) -> None:
         self._withdraw()
-        self._sums, self.max_norm, self.max_value = {}, 0.0, 0.0
-        self.present, self.is_finite = set(), True
+        self._sums, self._other_sums, self.clipping.max_norm, self.clipping.max_value = {}, {}, 0.0, 0.0
+        self.present, self._complete, self._unnoted = set(), set(), set()
 
     def add(self, index: int) -> None:
         """A backward pass that seems to be the window's last has completed the gradient of this tensor."""
-        model = self._model
-        if self.max_norm or self.max_value:
+        if index in self._complete or self._replica.scales_loss:
+            self._overlaps = False
+            self._withdraw()
+        parameter = self._parameters[index]
+        if parameter.grad is not None and parameter.grad.is_sparse:  # All later readers then share this work.
+            parameter.grad = parameter.grad.coalesce()
+        if not self._unnoted:
+            _compat.after_backward(self._end_backward)
+        self._complete.add(index)
+        self._unnoted.add(index)
+        buckets = self._model.buckets
+        while self._overlaps and self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
+            self._unsent -= 1
+            self._note(buckets[self._unsent], sends=True)
+
+    def _end_backward(self) -> None:
+        if self.clipping.max_norm or self.clipping.max_value:
             self._report(
                 "changed_gradients",
                 "the script clips its gradients before its last backward pass, and the servers clip after it",
             )
-        if index in self._sums or self._replica.scales_loss:
-            self._overlaps = False
-            self._withdraw()
-        parameter = model.parameters[index - model.buffer_count]
-        if parameter.grad is not None and parameter.grad.is_sparse:  # All later readers then share this work.
-            parameter.grad = parameter.grad.coalesce()
-        self._sums[index] = _sum(parameter.grad).detach()
-        while (
-            self._overlaps
-            and self._unsent > 1
-            and all(member in self._sums for member in model.buckets[self._unsent - 1])
-        ):
-            self._unsent -= 1
-            self._write(self._gradients(model.buckets[self._unsent]), is_early=True)
+        self._note(sorted(self._unnoted))
+
+    def _note(self, indices: Collection[int], sends: bool = False) -> None:
+        self._unnoted.difference_update(indices)
+        if not indices or self._replica.scales_loss:  # A GradScaler changes all gradients anyway.
+            return
+        sums, others = self._read(self._gradients(indices), 1.0 if sends else None, announces=sends)
+        self._sums |= sums
+        self._other_sums |= others
 
     @torch.no_grad()
     def take(self, indices: Sequence[int], unscaling: float, weight: float, buffers: Sequence[torch.Tensor]) -> None:
         """Writes what is missing of these ascending tensors, times `weight`. `buffers` has all buffers, or none."""
         if not indices:  # The optimizer has only frozen parameters.
             return
-        model = self._model
-        gradients = self._gradients(indices)
+        model, factor = self._model, unscaling * weight
         if not self.present and len(self._replica.optimizers) > 1:  # The script may have set gradients by hand.
-            later = range(model.buffer_count, len(model.names))
-            for index, gradient in self._gradients(set(later).difference(indices, self._sums)).items():
-                self._sums[index] = _sum(gradient)
-        sums, has_changed = self._compare_sums(gradients)
-        if has_changed:
-            self._withdraw()
-            is_script_edit = math.isfinite(sum(sums)) and not self._replica.scales_loss  # A GradScaler only unscales.
-            if is_script_edit:
-                self._overlaps = False
-                self._report("changed_gradients", f"{_CHANGED}. {_NO_CLIPPING if self._tables else _HOW_TO_CLIP}")
-        factor = unscaling * weight
+            self._note(sorted(self._parameters.keys() - indices - self._sums.keys()))
         if factor != 1:  # The early buckets lack the factor.
             self._withdraw()
+        gradients = self._gradients(indices)
         first_sent = min(model.buckets[self._unsent - 1].stop, model.dense_count)
-        self._write({index: gradient for index, gradient in gradients.items() if index < first_sent}, factor)
-        self._write(dict(enumerate(buffers or [None] * model.buffer_count)))
+        unsent = dict(itertools.islice(gradients.items(), bisect.bisect_left(indices, first_sent)))
+        rest = dict(itertools.islice(gradients.items(), len(unsent), None))
+        if any([self._has_changed(*self._read(unsent, factor)), self._has_changed(*self._read(rest))]):
+            self._overlaps = False
+            self._report("changed_gradients", f"{_CHANGED}. {_NO_CLIPPING if self._tables else _HOW_TO_CLIP}")
+            if self._withdraw():
+                self._read(rest, factor)
+        self._read(dict(enumerate(buffers or [None] * model.buffer_count)), 1.0)
         for index, table in enumerate(self._tables, model.dense_count):
             if (gradient := gradients.get(index)) is not None:
                 table.push(gradient, factor, self._warn)
         model.copier.wait()
         self._unsent = len(model.buckets)
-        self.present |= {index for index, gradient in gradients.items() if gradient is not None}
-        self.present.update(range(len(buffers)))
-        self.is_finite = self.is_finite and all(map(_is_finite, gradients.values(), sums))
-
-    def _gradients(self, indices: Iterable[int]) -> dict[int, torch.Tensor | None]:
-        return {index: self._model.parameters[index - self._model.buffer_count].grad for index in indices}
-
-    def _compare_sums(self, tensors: Mapping[int, torch.Tensor | None]) -> tuple[list[float], bool]:
-        """Returns each tensor's sum, and whether a gradient has changed since the backward pass."""
-        earlier = {index: self._sums.pop(index) for index in tensors if index in self._sums}
-        fetched = transfers.numbers([*map(_sum, tensors.values()), *earlier.values()])
-        sums, earlier_sums = dict(zip(tensors, fetched)), fetched[len(tensors) :]
-        return list(sums.values()), any(sums[index] != before for index, before in zip(earlier, earlier_sums))
+        has_gradient = map(operator.is_not, gradients.values(), itertools.repeat(None))
+        self.present.update(itertools.compress(gradients, has_gradient), range(len(buffers)))
 
     def leave_out(self, indices: Iterable[int]) -> None:
         """Writes zeros for these tensors, because their optimizer has not stepped."""
-        self._write(dict.fromkeys(index for index in indices if index < self._model.dense_count))
-        self._model.copier.wait()
+        self._read(dict.fromkeys(index for index in indices if index < self._model.dense_count), 1.0)
 
     def skip(self) -> None:
         """Writes a gradient of zeros, for a step that the script has skipped. It must have taken nothing."""
         self.begin()
-        self._worker.write_zeros(0, self._model.size)
+        self.leave_out(range(self._model.dense_count))
 
-    def _withdraw(self) -> None:
-        if self._unsent < len(self._model.buckets):
+    def _gradients(self, indices: Collection[int]) -> _Tensors:
+        return dict(zip(indices, map(operator.attrgetter("grad"), map(self._parameters.__getitem__, indices))))
+
+    def _has_changed(self, sums: dict[int, int], others: dict[int, torch.Tensor]) -> bool:
+        """Compares with the end of the backward pass."""
+        if [*map(self._sums.get, sums, sums.values())] != [*sums.values()]:
+            return True
+        pairs = [
+            total for index in others.keys() & self._other_sums for total in (self._other_sums[index], others[index])
+        ]
+        fetched = transfers.numbers(pairs) if pairs else []
+        return fetched[::2] != fetched[1::2] and math.isfinite(sum(fetched[1::2]))
+
+    def _withdraw(self) -> bool:
+        """Returns whether buckets have left."""
+        has_sent = self._unsent < len(self._model.buckets)
+        if has_sent:
             self._model.copier.wait()
             self._worker.announce(self._model.size)
             self._unsent = len(self._model.buckets)
+        return has_sent
 
-    def _write(self, dense: Mapping[int, torch.Tensor | None], factor: float = 1.0, is_early: bool = False) -> None:
-        """The keys are the ascending indices of the tensors. None stands for zeros."""
-        model, tensors = self._model, list(dense.values())
-        offsets = [model.offsets[index] for index in dense]
+    def _read(
+        self, tensors: _Tensors, factor: float | None = None, announces: bool = False
+    ) -> tuple[dict[int, int], dict[int, torch.Tensor]]:
+        """Returns the checksums, and the sums that C++ cannot take. With a factor, the same pass writes the push."""
+        indices, model = [*tensors], self._model
+        host = HostTensors([*tensors.values()], model.offsets, indices)
+        sums = host.checksums() if factor is None else self._worker.write(host, factor)
+        others = {indices[position]: cast(torch.Tensor, tensors[indices[position]]) for position in host.others}
+        if factor is not None and (others or announces):
+            first = model.offsets[indices[0]] if announces else None
+            model.copier.start(lambda: self._stage(others, factor, first), others.values())
+        return dict(zip(indices, sums)), {index: _sum(tensor) for index, tensor in others.items()}
 
-        def job() -> None:
-            staged: list[torch.Tensor | None] = []
-            for (index, tensor), begin in zip(dense.items(), offsets):
-                if tensor is None:
-                    self._worker.write_zeros(begin, model.offsets[index + 1] - begin)
-                    staged.append(None)
-                elif factor == 1 and transfers.is_plain(tensor):
-                    self._worker.write(begin, to_dlpack(tensor))
-                    staged.append(None)
-                else:
-                    if tensor.is_sparse:
-                        self._warn(f"{model.names[index]} {_NO_TABLE}")
-                    staged.append(tensor.to_dense())
-            chunks = chunks_of(staged, offsets)
-            for chunk, values in zip(chunks, transfers.download(chunk.pack() for chunk in chunks)):
-                self._worker.write(chunk.start, to_dlpack(values.float() * factor))
-            if is_early:
-                self._worker.announce(offsets[0])
-
-        self._model.copier.start(job, tensors)
-
-    def _clip(
-        self, wrapper: Callable[..., object], original: Callable[..., object], /, *args: object, **kwargs: object
-    ) -> object:
-        """PyTorch's `clip_grad_norm_` calls `clip_grads_with_norm_`. Only the outer call decides who clips."""
-        if self._is_clipping:
-            return original(*args, **kwargs)
-        self._is_clipping = True
-        try:
-            return wrapper(original, *args, **kwargs)
-        finally:
-            self._is_clipping = False
-
-    def _clip_norm(
-        self,
-        original: Callable[..., torch.Tensor],
-        parameters: _Parameters,
-        max_norm: float,
-        norm_type: float = 2.0,
-        *args: object,
-        **kwargs: object,
-    ) -> torch.Tensor:
-        """The result is the norm of this worker's own gradient."""
-        parameters = _listed(parameters)
-        if float(norm_type) != 2 or not self._can_clip(parameters, max_norm):
-            return original(parameters, max_norm, norm_type, *args, **kwargs)
-        norm = _norm(parameters)
-        error_if_nonfinite = args[0] if args else kwargs.get("error_if_nonfinite")
-        if error_if_nonfinite and not norm.isfinite():
-            return original(parameters, max_norm, norm_type, *args, **kwargs)
-        self.max_norm = _limit(max_norm)
-        return norm
-
-    def _clip_with_norm(
-        self,
-        original: Callable[..., None],
-        parameters: _Parameters,
-        max_norm: float,
-        total_norm: torch.Tensor,
-        *args: object,
-        **kwargs: object,
-    ) -> None:
-        parameters = _listed(parameters)
-        can_clip = self._can_clip(parameters, max_norm)
-        if can_clip and not self._is_euclidean:
-            self._is_euclidean = bool((total_norm / _norm(parameters).item() - 1).abs() < _ROUNDING)
-        if can_clip and self._is_euclidean:
-            self.max_norm = _limit(max_norm)
-        else:
-            original(parameters, max_norm, total_norm, *args, **kwargs)
-
-    def _clip_value(
-        self,
-        original: Callable[..., None],
-        parameters: _Parameters,
-        clip_value: float,
-        *args: object,
-        **kwargs: object,
-    ) -> None:
-        parameters = _listed(parameters)
-        if self._can_clip(parameters, clip_value):
-            self.max_value = _limit(clip_value)
-        else:
-            original(parameters, clip_value, *args, **kwargs)
-
-    def _can_clip(self, parameters: Iterable[torch.Tensor], limit: float) -> bool:
-        """The servers clip once, and all gradients together."""
-        if not self._sums or self.present or self.max_norm or self.max_value or not limit > 0:
-            return False
-        given, own = (
-            {tensor for tensor in tensors if tensor.grad is not None}
-            for tensors in (parameters, self._model.parameters)
+    def _stage(self, tensors: dict[int, torch.Tensor], factor: float, final_from: int | None) -> None:
+        for index in (index for index, tensor in tensors.items() if tensor.is_sparse):
+            self._warn(f"{self._model.names[index]} {_NO_TABLE}")
+        chunks = chunks_of(
+            [tensor.to_dense() for tensor in tensors.values()], [self._model.offsets[at] for at in tensors]
         )
-        return bool(own) and given == own
+        packed = (chunk.pack().to(transfer_dtype(chunk.dtype, 1)) for chunk in chunks)
+        for chunk, values in zip(chunks, transfers.download(packed)):
+            host = HostTensors([values], [chunk.start])
+            assert not host.others, f"cannot read a gradient of the type {type(values)}"
+            self._worker.write(host, factor)
+        if final_from is not None:
+            self._worker.announce(final_from)
 
 
-def values_of(gradient: torch.Tensor) -> torch.Tensor:
-    """Returns a dense gradient as it is, and the stored values of a sparse one."""
-    return gradient.coalesce().values() if gradient.is_sparse else gradient
-
-
-def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
-    return torch.zeros((), dtype=torch.float32) if tensor is None else values_of(tensor).sum(dtype=torch.float32)
-
-
-def _is_finite(tensor: torch.Tensor | None, total: float) -> bool:
-    if tensor is None or math.isfinite(total):
-        return True
-    return bool(values_of(tensor).isfinite().all())  # A sum of finite values can overflow.
-
-
-def _listed(parameters: _Parameters) -> list[torch.Tensor]:
-    return [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
-
-
-def _norm(parameters: Iterable[torch.Tensor]) -> torch.Tensor:
-    gradients = [values_of(parameter.grad) for parameter in parameters if parameter.grad is not None]
-    norms = [
-        _compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)
-    ]
-    return _compat.total_norm([norm.to(norms[0].device) for norm in norms])
-
-
-def _limit(value: float) -> float:
-    """Returns 0, which means no clipping, for an infinite limit.
-
-    `Trainer` passes such a limit just to get the norm.
-    """
-    return float(value) if value < torch.finfo(torch.float32).max else 0.0
+def _sum(gradient: torch.Tensor) -> torch.Tensor:
+    return values_of(gradient.detach()).sum(dtype=torch.float32)

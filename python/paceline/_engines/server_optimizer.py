@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 
 from paceline._base import advice
 from paceline._engines import bnb_adam
-from paceline._engines.push import values_of
+from paceline._engines.clipping import values_of
 from paceline._engines.tables import find_tables, has_sparse_rows
 from paceline._state import embeddings
 from paceline._state.tensors import FlatModel, parameters_of
@@ -81,6 +81,10 @@ class ServerOptimizer:
         self._owners = [optimizer for optimizer, _ in self._all_groups()]  # For each group.
         self._indices = {parameter: index for index, parameter in enumerate(model.parameters, model.buffer_count)}
         self._groups = self._find_groups()  # By the indices of the tensors, in ascending order.
+        self._tensors = {
+            optimizer: [index for index, group in self._groups.items() if self._owners[group] is optimizer]
+            for optimizer in optimizers
+        }
         tables = find_tables(model.modules, optimizers)
         self._tables = [index for parameter, index in self._indices.items() if parameter in tables]
         for optimizer in filter(bnb_adam.is_adam, optimizers):
@@ -174,7 +178,7 @@ class ServerOptimizer:
 
     def tensors_of(self, optimizer: Optimizer) -> list[int]:
         """Returns the ascending indices of the tensors that this optimizer trains."""
-        return [index for index, group in self._groups.items() if self._owners[group] is optimizer]
+        return self._tensors[optimizer]
 
     def export_state(self) -> tuple[torch.Tensor, list[float]]:
         """Returns the state of the script's optimizers as `core::OptimizerStart`. Fresh optimizers have none."""
@@ -257,9 +261,8 @@ class ServerOptimizer:
     def with_skipped(self, groups: Sequence[GroupOptions], present: Collection[int]) -> list[Hyperparameters]:
         """Returns the groups' hyperparameters. The servers must leave all tensors alone but the `present` ones."""
         skipped: list[list[int]] = [[] for _ in groups]
-        for index, group in (dict.fromkeys(range(self._model.buffer_count), 0) | self._groups).items():
-            if index not in present:
-                skipped[group].append(index)
+        for index in sorted({*range(self._model.buffer_count), *self._groups}.difference(present)):
+            skipped[self._groups.get(index, 0)].append(index)
         return [Hyperparameters(**group, skipped=indices) for group, indices in zip(groups, skipped)]
 
     def check_gradients(self, optimizer: Optimizer) -> None:

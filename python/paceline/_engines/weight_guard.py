@@ -40,12 +40,12 @@ class WeightGuard:
         self._model, self._tables, self._read, self._report = model, tables, read, report
         self._dense = model.parameters[: model.dense_count - model.buffer_count]
         self._checks_all_rows = False
-        self._sent: torch.Tensor | None = None  # Checksums of the servers' values.
+        self._sent: list[int] | None = None  # Checksums of the servers' values.
         self._changed: str | None = None  # Name of the first parameter that has lost a change.
         self._missed: str | None = None  # The same, for a table of `check_tables`.
         self._has_trained = False  # Whether a step has followed the last `check_tables`.
 
-    def note_pull(self, sent: torch.Tensor) -> None:
+    def note_pull(self, sent: list[int]) -> None:
         """The model has just got the servers' values, which have these checksums."""
         self._sent = sent
 
@@ -60,7 +60,7 @@ class WeightGuard:
         """The step ends, and the servers' next values will overwrite the model."""
         if self._sent is None or self._changed:
             return
-        if not torch.equal(self._sent, checksums(self._model).to(self._sent.device)):
+        if self._sent != checksums(self._model):
             self._changed = self._find_changed()
         self._changed = self._changed or self._find_changed_table()
         self._checks_all_rows = False
