@@ -2,8 +2,10 @@
 
 #include <algorithm>
 #include <bit>
+#include <cmath>
 #include <cstddef>
 #include <cstdint>
+#include <limits>
 
 #ifdef __x86_64__
 #include <immintrin.h>
@@ -43,7 +45,7 @@ std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, s
 
 PACELINE_VECTOR_CLONES
 [[gnu::flatten]] double squares_of(const float* values, std::size_t size) {
-  return kernels::add_small_squares(0, values, size);
+  return kernels::squares_of(values, size);
 }
 
 #ifdef __x86_64__
@@ -69,7 +71,8 @@ bool is_finite(std::span<const float> values) {
 }
 
 double sum_of_squares(std::span<const float> values) {
-  return squares_of(values.data(), values.size());
+  const double sum = squares_of(values.data(), values.size());
+  return sum > double{std::numeric_limits<float>::max()} ? HUGE_VAL : sum;
 }
 
 bool copy_finite(std::span<const float> from, std::span<float> to) {

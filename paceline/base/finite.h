@@ -11,7 +11,8 @@ bool is_finite(std::span<const float> values);
 // not overlap.
 bool copy_finite(std::span<const float> from, std::span<float> to);
 
-// Returns the square of the Euclidean norm. It is not finite if a number is not, or exceeds 5e17.
+// Returns the square of the Euclidean norm. It is not finite if a number is not, or if no float
+// could hold it.
 double sum_of_squares(std::span<const float> values);
 
 }  // namespace paceline

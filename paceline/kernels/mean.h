@@ -93,7 +93,7 @@ struct MeasureMean {
     double sum = 0;
     for (Index at = 0; at < range.count; at += kStrip) {
       const Index count = min(kStrip, range.count - at);
-      sum = add_squares(sum, mean.read(block, range.first + at, count, scratch), count);
+      sum += squares_of(mean.read(block, range.first + at, count, scratch), count);
     }
     for_tasks(1, [&](Index) { squares[block] = sum; });
   }

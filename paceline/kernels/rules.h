@@ -1,21 +1,11 @@
 #pragma once
 
 #include "paceline/kernels/floats.h"
+#include "paceline/kernels/momentum.h"
 
 // The update rules, for one weight `w` with the gradient `g` and the index `i` in the rule's state.
 // The classes in optim/ explain the formulas, and compute the factors of each update.
 namespace paceline::kernels {
-
-// Holds the factors of one update, where d is its gradient (with weight decay) and v the velocity:
-//   w <- w - lr (carried v + displaced d),  v <- kept v + entered d.
-// The usual rule is carried = kept = momentum, displaced = entered = 1.
-struct Momentum {
-  float carried = 0;
-  float displaced = 1;
-  float kept = 0;
-  float entered = 1;
-  bool operator==(const Momentum&) const = default;
-};
 
 // Workers push old - new values of a buffer.
 struct BufferStep {

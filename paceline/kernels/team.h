@@ -59,9 +59,9 @@ void for_tasks(Index count, const Body& body) {
 // Adds term(i) for all i below `count`, on one thread. The order is fixed: term i goes to the
 // partial sum i % 32, and a tree adds these. So vectors of any width give the same bits.
 template <typename Term>
-float thread_sum(Index count, const Term& term) {
+auto thread_sum(Index count, const Term& term) {
   constexpr Index kWidth = 32;
-  float sums[kWidth] = {};
+  decltype(term(0)) sums[kWidth] = {};
   Index at = 0;
   for (; at + kWidth <= count; at += kWidth) {
     for (Index i = 0; i < kWidth; ++i) sums[i] += term(at + i);
@@ -85,7 +85,7 @@ Word thread_max(Index count, const Term& term) {
 
 // The team's reductions give all its threads the result that one thread would find.
 template <typename Term>
-float team_sum(Index count, const Term& term) {
+auto team_sum(Index count, const Term& term) {
   return thread_sum(count, term);
 }
 

@@ -102,7 +102,7 @@ struct Gather {
         const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
         for_values(count, [=](Index i) { scratch[i] = Format::widen(values[i]) * scale; });
         digest.checksum += checksum_of<Format>(values, slice.first + at, count);
-        digest.squares = add_squares(digest.squares, scratch, count);
+        digest.squares += squares_of(scratch, count);
       }
       team_copy(scratch, slice.flat + at, count, streams);
     }

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 
+#include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
 // Implements Adagrad as torch.optim does.

@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <vector>
 
+#include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
 // Implements Adam and AdamW as torch.optim does, without amsgrad.

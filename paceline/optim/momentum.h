@@ -5,7 +5,7 @@
 #include <string_view>
 
 #include "paceline/base/result.h"
-#include "paceline/kernels/rules.h"
+#include "paceline/kernels/momentum.h"
 
 // Corrects the momentum when gradients come late. Asynchrony itself acts as momentum, on top of the
 // momentum that the user set (Mitliagkas et al., "Asynchrony begets momentum, with an application

@@ -10,6 +10,10 @@
 #include "paceline/optim/momentum.h"
 #include "paceline/processing/processor.h"
 
+namespace paceline::kernels {
+class Rule;  // kernels/rules.h
+}  // namespace paceline::kernels
+
 namespace paceline::optim {
 
 // Holds the [optimizer] table of a configuration, without the learning rate. The run owns the

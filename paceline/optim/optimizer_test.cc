@@ -6,6 +6,7 @@
 
 #include <gmock/gmock.h>
 
+#include "paceline/kernels/rules.h"
 #include "tests/fixtures/optim/rules_test.h"
 
 namespace paceline::optim {

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 
+#include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
 // Implements stochastic gradient descent with momentum, as torch.optim.SGD does with dampening 0.

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 
+#include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
 // Implements torch.optim.SparseAdam. An update moves only the rows that it touches, also if their

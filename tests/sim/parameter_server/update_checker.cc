@@ -736,9 +736,9 @@ void UpdateChecker::move(const std::vector<float>& mean, const std::vector<bool>
   const float lr = scenario_.script ? update.lr * scenario_.script->lr : update.lr;
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   if (adam_) {
-    adam_->begin(lr, {share, rate, behind});
+    const kernels::Rule rule = adam_->begin(lr, {share, rate, behind});
     for (std::size_t i = 0; i < parameters_.size(); ++i) {
-      if (moves[i]) adam_->move(i, {&parameters_[i], 1}, {&mean[i], 1});
+      if (moves[i]) rule.apply(&parameters_[i], &mean[i], i, 1);
     }
     return;
   }
