@@ -73,7 +73,7 @@ def measure_rounds(cells: list[Cell], rounds: int, results: Results) -> None:
 
     def record(cell: Cell, round_number: int) -> None:
         for seed in cell.seeds:
-            if len(results.losses(cell, seed)) < round_number:
+            if len(results.finished(cell, seed)) < round_number:
                 tried.add(cell)
                 entry = measure(cell, seed) | {"seed": seed}
                 print(json.dumps(entry), flush=True)
@@ -102,7 +102,7 @@ def main() -> None:
     finally:
         results = Results.load()
         overview.publish(results)
-        print(overview.tables(results))
+        print(overview.tables(results), overview.real_size_table(results), sep="\n")
     if not args.publish and any(map(results.missing_for, cells)):
         sys.exit("Some runs failed. Their logs are in build/fleet, and --resume repeats them.")
 

@@ -9,7 +9,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 from results import Results
-from rows import CHART, Panel, family_of
+from rows import CHART, CHART_WEIGHTS, Panel, family_of
 
 BAR_HEIGHT = 0.72
 LABEL_ROOM = 1.22  # Length of the axis, relative to the longest bar.
@@ -27,7 +27,7 @@ def draw(results: Results, theme: str, path: pathlib.Path) -> None:
     sizes = [len(results.bars_of(panel)) for panel in CHART]
     heights = [max(sizes[first : first + 2]) for first in range(0, len(CHART), 2)]
     with matplotlib.rc_context({"text.color": text, "ytick.color": text, "svg.hashsalt": "paceline", "font.size": 10}):
-        figure = Figure(figsize=(9.5, 1.4 * len(heights) + 0.25 * sum(heights)), layout="constrained")
+        figure = Figure(figsize=(9.5, 1.6 * len(heights) + 0.25 * sum(heights)), layout="constrained")
         figure.get_layout_engine().set(h_pad=0.12)
         grid = figure.add_gridspec(len(heights), 2, height_ratios=heights)
         for index, panel in enumerate(CHART):
@@ -55,9 +55,10 @@ def draw_panel(axes: Axes, panel: Panel, results: Results, theme: str) -> None:
             end = max(end, results.time_ratio(cell))
         axes.annotate(results.speedup_text(cell), (end, position), (5, 0), textcoords="offset points", va="center")
     axes.vlines(1, -0.5, len(bars) - 0.5, color=live.THEMES[theme][0], linestyle=":")
-    axes.set_title(panel.title, loc="left", pad=20, size=11, weight="bold")
+    axes.set_title(panel.title, loc="left", pad=33, size=11, weight="bold")
     grey = live.THEMES[theme][2]
-    axes.annotate(panel.row.title, (0, 1), (0, 6), "axes fraction", "offset points", color=grey, size=9.5)
+    setting = f"{panel.row.title}\n{CHART_WEIGHTS}, steps of {panel.row.alone.batch_ms / 1000:g} s"
+    axes.annotate(setting, (0, 1), (0, 6), "axes fraction", "offset points", color=grey, size=9.5)
     axes.set_yticks(range(len(bars)), bars)
     axes.spines[:].set_visible(False)
     axes.tick_params(length=0)

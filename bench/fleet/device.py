@@ -38,11 +38,12 @@ class PacedDevice:
     def attach(self, layers: nn.ModuleList) -> None:
         def after_layer(layer: nn.Module, inputs: tuple[torch.Tensor, ...], output: torch.Tensor) -> None:
             seconds = self.seconds_for(len(output)) / len(layers)
-            self._spend(FORWARD_FRACTION * seconds)
+            backward = self._backward_fraction(len(output)) * seconds
+            self._spend(seconds - backward)
             if torch.is_grad_enabled():
                 if layer is layers[-1]:
                     output.register_hook(self._begin_pass)
-                inputs[0].register_hook(lambda _: self._spend((1 - FORWARD_FRACTION) * seconds))
+                inputs[0].register_hook(lambda _: self._spend(backward))
 
         self._hooks.append(layers[0].register_forward_pre_hook(self._begin_pass))
         self._hooks.extend(layer.register_forward_hook(after_layer) for layer in layers)
@@ -50,6 +51,9 @@ class PacedDevice:
     def detach(self) -> None:
         for hook in self._hooks:
             hook.remove()
+
+    def _backward_fraction(self, samples: int) -> float:
+        return 1 - FORWARD_FRACTION
 
     def _load(self) -> float:
         if not self._cell.is_shared:
@@ -66,3 +70,14 @@ class PacedDevice:
         self._deadline += seconds
         # The sleep is the emulated device's work. It leaves the two cores to the other hosts, as a GPU would.
         time.sleep(max(0, self._deadline - time.monotonic()))
+
+
+class AccumulatingDevice(PacedDevice):
+    """Gives one pass the timing of gradient accumulation over micro-batches of BATCH samples.
+
+    Only the last micro-batch completes the gradient, so communication can overlap only with its backward pass.
+    Real accumulation would add up the gradients on the CPU, which all hosts share.
+    """
+
+    def _backward_fraction(self, samples: int) -> float:
+        return super()._backward_fraction(samples) * min(1, BATCH / samples)

@@ -90,14 +90,14 @@ def part_of(texts: torch.Tensor, shares: list[int], rank: int) -> DataLoader:
     return DataLoader(TensorDataset(part.flatten(0, 1)), shares[rank])
 
 
-def with_ddp(model: nn.Module, power_sgd_rank: int | None, fp16: bool) -> nn.Module:
+def with_ddp(model: nn.Module, power_sgd_rank: int | None, fp16: bool, **options: bool) -> nn.Module:
     if not power_sgd_rank:
-        model = nn.parallel.DistributedDataParallel(model)
+        model = nn.parallel.DistributedDataParallel(model, **options)
         if fp16:
             model.register_comm_hook(None, fp16_compress_hook)
         return model
     # The hook starts collectives in Gloo's threads. With several buckets, their order could differ between the hosts.
-    model = nn.parallel.DistributedDataParallel(model, bucket_cap_mb=1000)
+    model = nn.parallel.DistributedDataParallel(model, bucket_cap_mb=1000, **options)
     model.register_comm_hook(PowerSGDState(None, power_sgd_rank, start_powerSGD_iter=2), powerSGD_hook)
     return model
 

@@ -5,16 +5,14 @@ from statistics import mean, median
 
 import chart
 import live
-import tune
 from results import Results
-from rival_settings import SEARCHES, Search, Setting, Trial
-from rows import LOCKSTEP, ROWS, Cell, Row
+from rows import CHART_WEIGHTS, LOCKSTEP, REAL_SIZE_ROWS, TRAINING_ROWS, Cell, Row
 
 PAGE = "docs/explanation/speedup.md"
 NO_RESULTS = "The benchmark has not run yet."
 PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
-  <img src="docs/pictures/fleet-light.svg" alt="Speed-ups of Paceline and its best rivals over one machine">
+  <img src="docs/pictures/fleet-light.svg" alt="Speed-ups over one machine">
 </picture>"""
 # A table has these columns only if a run of its row has the field.
 OPTIONAL_COLUMNS = {
@@ -42,8 +40,7 @@ def sections(results: Results) -> list[tuple[str, str, str]]:
         ("README.md", "fleet chart", f"{PICTURE}\n\n{caption(results)}" if results.runs else NO_RESULTS),
         (PAGE, "fleet summary", summary(results) if results.runs else NO_RESULTS),
         (PAGE, "fleet table", tables(results) if results.runs else NO_RESULTS),
-        (PAGE, "tuning table", tuning_table()),
-        (PAGE, "rival tuning table", rival_tuning_table()),
+        (PAGE, "real size table", real_size_table(results)),
     ]
 
 
@@ -56,7 +53,7 @@ def runs_of(cells: list[Cell], results: Results) -> str:
 
 def default_to_rival(results: Results) -> list[float]:
     """Returns lockstep's speed-up relative to the best rival, for each row that has both."""
-    pairs = [(row.methods.get(LOCKSTEP[0]), results.best_of("rival", row)) for row in ROWS.values()]
+    pairs = [(row.methods.get(LOCKSTEP[0]), results.best_of("rival", row)) for row in TRAINING_ROWS.values()]
     return [
         results.speedup(ours) / results.speedup(rival)
         for ours, rival in pairs
@@ -66,16 +63,29 @@ def default_to_rival(results: Results) -> list[float]:
 
 def caption(results: Results) -> str:
     ratios = default_to_rival(results)
+    step_times = sorted({cell.batch_ms / 1000 for cell in results.chart_cells()})
     return (
-        f"Each bar shows {runs_of(results.chart_cells(), results)} of a short job, which flatters stale gradients. "
-        f"In [the full benchmark]({PAGE}), the default is slower than the best rival "
-        f"in {sum(ratio < 1 for ratio in ratios)} of {len(ratios)} situations."
+        f"Each bar shows {runs_of(results.chart_cells(), results)} of a short job "
+        f"({CHART_WEIGHTS}, steps of {step_times[0]:g} to {step_times[-1]:g} s), which flatters stale gradients. "
+        f"The default is slower than the best rival "
+        f"in [{sum(ratio < 1 for ratio in ratios)} of {len(ratios)} trainings]({PAGE}).{real_size_sentence(results)}"
+    )
+
+
+def real_size_sentence(results: Results) -> str:
+    row = REAL_SIZE_ROWS["124m_10g"]
+    default, rival = row.methods[LOCKSTEP[0]], results.best_of("rival", row)
+    if results.missing_for(default) or results.missing_for(rival):
+        return ""
+    return (
+        f" With [{row.title}]({PAGE}#models-of-real-size) and {row.alone.batch_ms / 1000:g} s steps, it reaches "
+        f"{results.speedup_text(default)} against the rival's {results.speedup_text(rival)} (time only)."
     )
 
 
 def summary(results: Results) -> str:
     head = ["situation", "Paceline's best command", "speed-up", "best rival", "its speed-up"]
-    lines = [summary_line(job, results) for row in ROWS.values() for job in row.jobs]
+    lines = [summary_line(job, results) for row in TRAINING_ROWS.values() for job in row.jobs]
     deficits = [1 - ratio for ratio in default_to_rival(results) if ratio < 1] or [0]
     bars = results.chart_cells()
     baselines = runs_of([cell.alone() for cell in bars], results)
@@ -101,7 +111,8 @@ def summary_line(row: Row, results: Results) -> list[str]:
 
 def tables(results: Results) -> str:
     parts = [
-        f"**{row.title}** (`{name}`, {row.alone.steps} steps)\n\n{table(row, results)}" for name, row in ROWS.items()
+        f"**{row.title}** (`{name}`, {row.alone.steps} steps)\n\n{table(row, results)}"
+        for name, row in TRAINING_ROWS.items()
     ]
     return "\n\n".join(parts) + "\n"
 
@@ -138,7 +149,7 @@ def with_seeds(losses: list[float]) -> str:
 
 def runs_text(cell: Cell, results: Results) -> str:
     failures = f", and {results.failed(cell)} failed" if results.failed(cell) else ""
-    return f"{len(results.values(cell, 'loss'))}{failures}"
+    return f"{len(results.values(cell, 'seconds'))}{failures}"
 
 
 def optional_column(field: str, measured: list[float]) -> str:
@@ -152,29 +163,23 @@ def with_range(measured: list[float], digits: int) -> str:
     return middle if low == high else f"{middle} ({low} to {high})"
 
 
-def tuning_table() -> str:
-    best = tune.best_learning_rate()
-    lines = [[f"**{lr}**" if lr == best else str(lr), with_seeds(runs)] for lr, runs in tune.saved_losses().items()]
-    return live.table(["peak learning rate", "final loss of one machine"], lines) + "\n"
+def real_size_table(results: Results) -> str:
+    """Has a column for each row of real size, because all these rows have the same methods."""
+    columns = [{"one machine": row.alone} | row.methods for row in REAL_SIZE_ROWS.values()]
+    cells = [cell for column in columns for cell in column.values()]
+    if not any(cell.key in results.runs for cell in cells):
+        return "These rows have not run yet."
+    head = ["method", *(f"{row.title} (`{name}`)" for name, row in REAL_SIZE_ROWS.items())]
+    lines = [[name, *(step_text(column[name], results) for column in columns)] for name in columns[0]]
+    completed = [cell for cell in cells if results.completed(cell)] or cells
+    return (
+        f"{live.table(head, lines)}\n\n"
+        f"Each entry has the speed-up in time only, and the time of a step, from {runs_of(completed, results)}."
+    )
 
 
-def rival_tuning_table() -> str:
-    lines = [
-        [f"`{name}`", search.name, trials_text(search, ROWS[name].methods[search.name])]
-        for name, searches in SEARCHES.items()
-        for search in searches
-    ]
-    return live.table(["row", "rival", "speed-up of each trial (period, peak learning rate)"], lines) + "\n"
-
-
-def trials_text(search: Search, cell: Cell) -> str:
-    best = search.best(cell.key_with)
-    trials = search.saved_trials(cell.key_with)
-    texts = [trial_text(setting, trial, setting == best) for setting, trial in trials.items()]
-    return ", ".join(texts) or "not measured"
-
-
-def trial_text(setting: Setting, trial: Trial, is_best: bool) -> str:
-    speedup = "failed" if "error" in trial["run"] else f"{trial['speedup']:.2f}x"
-    text = f"{speedup} ({setting.period}, {setting.lr}{', Nesterov' if setting.has_nesterov else ''})"
-    return f"**{text}**" if is_best else text
+def step_text(cell: Cell, results: Results) -> str:
+    if results.missing_for(cell):
+        return results.speedup_text(cell)
+    is_alone = len(cell.slowdowns) > 1 and median(results.values(cell, "first host's share")) >= 1
+    return f"{results.speedup_text(cell)}, {results.seconds(cell):.2f} s{', alone' if is_alone else ''}"

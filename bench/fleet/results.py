@@ -35,7 +35,10 @@ class Results:
 
     def completed(self, cell: Cell) -> int:
         """Returns the number of rounds in which all seeds have a result."""
-        return min(len(self.losses(cell, seed)) for seed in cell.seeds)
+        return min(len(self.finished(cell, seed)) for seed in cell.seeds)
+
+    def finished(self, cell: Cell, seed: int) -> list[dict]:
+        return [run for run in self.runs.get(cell.key, []) if "error" not in run and run["seed"] == seed]
 
     def failed(self, cell: Cell) -> int:
         return len(self.values(cell, "error"))
@@ -44,7 +47,7 @@ class Results:
         return [run[field] for run in self.runs.get(cell.key, []) if field in run]
 
     def losses(self, cell: Cell, seed: int) -> list[float]:
-        return [run["loss"] for run in self.runs.get(cell.key, []) if "loss" in run and run["seed"] == seed]
+        return [run["loss"] for run in self.finished(cell, seed)]
 
     def loss_by_seed(self, cell: Cell) -> list[float]:
         self._require(cell)
@@ -74,7 +77,7 @@ class Results:
         return None
 
     def speedup(self, cell: Cell) -> float:
-        return self.credit(cell) * self.time_ratio(cell)
+        return (self.credit(cell) if cell.has_loss else 1) * self.time_ratio(cell)
 
     def speedup_text(self, cell: Cell) -> str:
         if not self.missing_for(cell):

@@ -122,6 +122,6 @@ def draw(file: Path) -> None:
 
 def finding() -> str:
     return (
-        f"For a wide dense layer, it uploads {1 - ratio(2, 'floats_rank_agnostic'):.0%} less than the best "
+        f"For a {SIDE}×{SIDE} layer, it uploads {1 - ratio(2, 'floats_rank_agnostic'):.0%} less than the best "
         f"rank-agnostic code, but only {1 - ratio(2, 'floats_sufficient_factors'):.1%} less than sufficient factors."
     )

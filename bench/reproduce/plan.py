@@ -155,6 +155,7 @@ class Task(NamedTuple):
     path: str = ""
 
 
+FASHION_WEIGHTS = 25_450  # Size of FASHION's model.
 FASHION = Task(
     "Fashion-MNIST",
     "mlp_small",

@@ -116,9 +116,11 @@ def write(trials: Trials, folder: Path) -> None:
 def findings(trials: Trials) -> str:
     """Returns the README's finding for each thesis."""
     fashion = next(iter(trials.values()))
+    steps = [step for (step,) in plan.ONE_SLOW.steps]
     return (
         "- **Elastic synchronization** (Xing Zhao, York University, 2020). In short simulated trainings with one "
-        f"straggler, ElasticBSP converges {SPEED.mean(fashion, CORRECTED)} as fast as tuned BSP on Fashion-MNIST. "
+        f"straggler (Fashion-MNIST, {plan.FASHION_WEIGHTS:,} weights, steps of {min(steps)} and {max(steps)} s), "
+        f"ElasticBSP converges {SPEED.mean(fashion, CORRECTED)} as fast as tuned BSP. "
         f"That needs our staleness correction and cooldown ({SPEED.mean(fashion, UNCORRECTED)} without).\n"
         "- **Fault-tolerant gradients** (Mohammad Zare Ahangarkolaei, Sharif University of Technology, 2020). "
         f"We have only its abstract, so we designed our own low-rank code. {code_claims.finding()}"

@@ -85,6 +85,7 @@ def test_the_long_job_has_the_best_learning_rate_of_one_machine(load):
     tune, lr = load("tune"), load("rows").LONG_JOB.lr
     assert lr == tune.best_learning_rate(), "run bench/fleet/tune.py"
     assert min(tune.saved_losses()) < lr < max(tune.saved_losses())
+    assert f"the peak learning rate {lr}," in (ROOT / load("overview").PAGE).read_text()
 
 
 def test_the_long_job_never_trains_on_its_held_out_text(load):
@@ -187,10 +188,15 @@ def test_an_interrupted_search_continues_and_its_best_run_counts_for_the_row(loa
     assert tuner.tune(search, rival, results) == 1
 
     assert len(measured) == len(set(measured)) + 1
-    assert load("overview").trials_text(search, rival) == (
-        "3.00x (50, 0.024), 0.00x (20, 0.024), 3.00x (100, 0.024), **4.00x (50, 0.012)**, 3.00x (50, 0.006), "
-        "failed (50, 0.012, Nesterov)"
-    )
+    trials = search.saved_trials(rival.key_with)
+    assert [(*setting, trial["speedup"]) for setting, trial in trials.items()] == [
+        (50, 0.024, False, 3),
+        (20, 0.024, False, 0),
+        (100, 0.024, False, 3),
+        (50, 0.012, False, 4),
+        (50, 0.006, False, 3),
+        (50, 0.012, True, 0),
+    ]
     ((_, fields),) = rows.tuned_rivals("long_sites", rows.LONG_SITES)
     assert saved.Results.load().runs[rival._replace(**fields).key] == runs_of(15, 2)
 
@@ -245,9 +251,119 @@ def test_the_ranks_of_ddp_train_equal_parts_of_the_partitioned_batches(load):
         assert sorted(rank * size + index for rank, part in enumerate(parts) for index in part) == sorted(batch)
 
 
+def weights_of(model):
+    return sum(map(torch.numel, model.parameters()))
+
+
+def test_the_titles_name_the_sizes_of_the_models(load):
+    rows = load("rows")
+    with torch.device("meta"):
+        for row in rows.REAL_SIZE_ROWS.values():
+            model = load("real_size_job").IdleGpt(row.alone.width, row.alone.layers)
+            assert row.title.startswith(f"{weights_of(model) / 1e6:.0f} million weights")
+        assert weights_of(model) == 124_439_808  # GPT-2.
+        for job in (panel.row.alone for panel in rows.CHART if panel.row.alone.tool == "python"):
+            model = load("job").Transformer(job.width, job.context, job.layers)
+            assert f"{weights_of(model) / 1e6:.1f} million weights" == rows.CHART_WEIGHTS
+
+
+def test_the_model_of_real_size_neither_computes_nor_copies_a_gradient(load):
+    model = load("real_size_job").IdleGpt(width=4, layers=2)
+    for _ in range(2):
+        model.zero_grad()
+        model(torch.ones(3)).backward()
+        ready = [gradient.data_ptr() for layer in (model.embeddings, *model.layers) for gradient in layer.gradients]
+        assert [weight.grad.data_ptr() for weight in model.parameters()] == ready
+
+
+@pytest.mark.parametrize("samples, seconds, backward", [(96, 1.6, 0.8 / 3), (36, 0.6, 0.8 / 3), (12, 0.2, 0.4 / 3)])
+def test_only_the_last_micro_batch_has_a_backward_pass_to_overlap(load, monkeypatch, samples, seconds, backward):
+    waits, rows, device = [], load("rows"), load("device")
+    monkeypatch.setattr(device, "time", types.SimpleNamespace(monotonic=lambda: sum(waits), sleep=waits.append))
+    model = load("real_size_job").IdleGpt(width=4, layers=2)
+    device.AccumulatingDevice(rows.GPT_124M, 0, 0, rows.ACCUMULATED_BATCH).attach(model.layers)
+    loss = model(torch.ones(samples))
+    assert sum(waits) == pytest.approx(seconds - backward)
+    loss.backward()
+    assert sum(waits) == pytest.approx(seconds)
+
+
+def test_all_hosts_of_a_rival_of_real_size_finish_together(load):
+    rows = load("rows")
+    for row in rows.REAL_SIZE_ROWS.values():
+        for cell in (cell for name, cell in row.methods.items() if rows.family_of(name) == "rival"):
+            shares = [int(word) for word in cell.options.split()[1 : 1 + len(cell.slowdowns)]]
+            assert sum(shares) == rows.ACCUMULATED_BATCH
+            assert len({share * slowdown for share, slowdown in zip(shares, cell.slowdowns)}) == 1
+
+
+def timed(load, method, seconds_of, period=None, samples=48):
+    """Returns the entry of a run in which step number `step` takes `seconds_of(step)`."""
+    steady, cell = load("steady_steps"), load("rows").ROWS["124m_1g"].methods[method]
+    timer = steady.StepTimer(*steady.limits_for(cell, period))
+    times = itertools.accumulate(map(seconds_of, range(60)), initial=0)
+    (entry,) = filter(None, [timer.begin_iteration(now, step, samples) for step, now in enumerate(times)])
+    return entry
+
+
+@pytest.mark.parametrize(
+    "method, slow_steps", [("DDP, PowerSGD", range(3)), ("DynamicSSP", range(10)), ("lockstep (default)", (0, 13, 15))]
+)
+def test_the_time_of_real_size_leaves_out_the_warm_up(load, method, slow_steps):
+    entry = timed(load, method, lambda step: 2 if step in slow_steps else 0.5)
+    assert entry == {"seconds": 0.5, "timed steps": 10, "first host's share": 0.5}
+
+
+@pytest.mark.parametrize("seconds, steps", [(2, 5), (30, 3)])
+def test_a_slow_method_times_fewer_steps(load, seconds, steps):
+    entry = timed(load, "DynamicSSP", lambda step: seconds, samples=96)
+    assert entry == {"seconds": seconds, "timed steps": steps, "first host's share": 1}
+
+
+def test_diloco_pays_for_both_fragments_of_a_period(load):
+    entry = timed(load, "Streaming DiLoCo", lambda step: 11 if step % 10 == 9 else 1, period=20)
+    assert entry["seconds"] == 2
+
+
+def test_rows_without_a_loss_need_no_reference_and_say_that_they_measure_only_time(load, monkeypatch, tmp_path):
+    rows, saved, overview, measured = load("rows"), load("results"), load("overview"), []
+    cells, slow = rows.cells_of(list(rows.REAL_SIZE_ROWS.values())), rows.ROWS["124m_1g"].methods
+
+    def measure(cell, seed):
+        measured.append(cell)
+        if cell == slow["DynamicSSP"]:
+            return {"error": "timeout"}
+        if cell in (cell.alone(), slow["lockstep (default)"]):
+            return {"seconds": 2, "first host's share": 1}
+        return {"seconds": 1.25 if cell.tool == "diloco" else 1.6, "first host's share": 0.5}
+
+    trainings = {key: runs for key, runs in saved.Results.load().runs.items() if rows.GPT_124M.script not in key}
+    results = saved.Results(trainings)
+    caption, summary = overview.caption(results), overview.summary(results)
+    assert overview.real_size_table(results) == "These rows have not run yet."
+    monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
+    monkeypatch.setattr(load("measure"), "measure", measure)
+    for _ in range(2):
+        runpy.run_path(str(ROOT / "bench/fleet/__main__.py"))["measure_rounds"](cells, 1, results)
+
+    assert measured == [*cells, slow["DynamicSSP"]]
+    lines = overview.real_size_table(results).splitlines()
+    assert "| one machine | 1.00x, 2.00 s | 1.00x, 2.00 s | 1.00x, 2.00 s |" in lines
+    assert "| lockstep (default) | 1.25x, 1.60 s | 1.25x, 1.60 s | 1.00x, 2.00 s, alone |" in lines
+    assert "| DynamicSSP | 1.25x, 1.60 s | 1.25x, 1.60 s | failed |" in lines
+    assert "time only" in lines[-1]
+    assert overview.summary(results) == summary
+    sentence = overview.caption(results).removeprefix(caption)
+    assert "[124 million weights, two hosts, 10 Gbit/s]" in sentence
+    assert sentence.endswith("and 1.6 s steps, it reaches 1.25x against the rival's 1.60x (time only).")
+
+
 def test_every_cell_has_run(load):
     rows, runs = load("rows"), load("results").Results.load().runs
-    missing = [cell.key for cell in rows.cells_of(list(rows.ROWS.values())) if cell.key not in runs]
+    cells, real_size = (rows.cells_of(list(part.values())) for part in (rows.TRAINING_ROWS, rows.REAL_SIZE_ROWS))
+    if any(cell.key in runs for cell in real_size):  # Otherwise the page says that these rows have not run.
+        cells += real_size
+    missing = [cell.key for cell in cells if cell.key not in runs]
     assert not missing, "run bench/fleet --resume"
 
 
