@@ -125,29 +125,17 @@ TEST(Text, PartsOfAPath) {
   EXPECT_EQ(folder_of("c"), "");
 }
 
-TEST(Finite, ACopyOfAnySizeAndPlaceIsWholeAndSaysWhetherItIsFinite) {
-  constexpr std::size_t kMax = (1 << 20) + 100;  // large ones are copied in another way
-  std::vector<float> from(kMax), to(kMax + 1);
-  for (std::size_t i = 0; i < kMax; ++i) from[i] = static_cast<float>(i) - 50;
-  for (const std::size_t size : {0UL, 1UL, 1000UL, kMax - 33, kMax}) {
-    for (std::size_t at = 0; at < 16; ++at) {
-      const auto source = std::span(from).first(size - std::min(size, at));
-      const auto target = std::span(to).subspan(at, source.size());
-      std::ranges::fill(to, -1.0F);
-      EXPECT_TRUE(copy_finite(source, target));
-      EXPECT_TRUE(std::ranges::equal(source, target)) << size << " at " << at;
-      EXPECT_EQ(to[at + source.size()], -1);
-      for (std::size_t strange = 0; strange < source.size(); strange += 1 + source.size() / 3) {
-        const float usual = std::exchange(source[strange], -std::numeric_limits<float>::infinity());
-        EXPECT_FALSE(copy_finite(source, target)) << strange << " of " << source.size();
-        EXPECT_FALSE(is_finite(source));
-        source[strange] = usual;
-      }
-      if (source.empty()) continue;
-      const float usual = std::exchange(source.back(), std::numeric_limits<float>::quiet_NaN());
-      EXPECT_FALSE(copy_finite(source, target));
-      source.back() = usual;
+TEST(Finite, OneStrangeValueAtAnyPlaceShows) {
+  std::vector<float> values(77, -3);
+  EXPECT_TRUE(is_finite(values));
+  EXPECT_EQ(sum_of_squares(values), 9 * 77);
+  for (float& value : values) {
+    for (const float strange : {-INFINITY, NAN, 1e20F}) {
+      value = strange;
+      EXPECT_EQ(is_finite(values), std::isfinite(strange));
+      EXPECT_FALSE(std::isfinite(sum_of_squares(values)));
     }
+    value = 1;
   }
 }
 

@@ -7,10 +7,6 @@ namespace paceline {
 // Returns true if no number is infinite or NaN. It runs as fast as memory can be read.
 bool is_finite(std::span<const float> values);
 
-// Copies the values and returns is_finite(from), in one pass. The spans have the same size and do
-// not overlap.
-bool copy_finite(std::span<const float> from, std::span<float> to);
-
 // Returns the square of the Euclidean norm. It is not finite if a number is not, or if no float
 // could hold it.
 double sum_of_squares(std::span<const float> values);

@@ -51,9 +51,9 @@ struct GradientTask {
 
 struct GradientResult {
   float loss = 0;  // The mean over the samples, before the update.
-  // A source that checks the values while it copies them (base/finite.h) says so here. Otherwise
-  // the trainer checks them in a pass of its own.
-  std::optional<bool> is_finite{};
+  // Of the trained tensors. It is not finite if any value is not, also of a buffer. A source that
+  // takes it while it copies the values saves the trainer a pass.
+  std::optional<double> squared_norm{};
 };
 
 // A source is a model with its data: it turns parameters into a gradient. ModelTrainer makes a

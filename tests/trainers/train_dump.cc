@@ -145,7 +145,7 @@ void run(const Setting& setting) {
     task.seed = static_cast<std::uint64_t>(step);
     const auto result = source->gradient(task);
     TORCH_CHECK(result, to_string(result.error()));
-    TORCH_CHECK(result->is_finite == true, "the gradient is finite");
+    TORCH_CHECK(std::isfinite(result->squared_norm.value()), "the gradient is finite");
     update(floats(parameters), gradient, source->tensors(), setting.lr);
   }
   write(setting.folder + "training.f32", logits);

@@ -68,14 +68,14 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   auto result = source_.gradient(task);
   if (!result) return fail(result.error());
   if (std::isfinite(result->loss)) reduction.loss = result->loss;
-  BatchResult good{.loss = result->loss, .reduction = reduction};
-  if (!result->is_finite) {
+  if (!result->squared_norm) {
     const std::vector<std::span<const float>> written(gradient.begin(), gradient.end());
     const optim::Squares squares = squares_of(processor_, written, info_.tensors);
-    result->is_finite = std::isfinite(squares.trained + squares.others);
-    good.squared_norm = squares.trained;
+    result->squared_norm = std::isfinite(squares.others) ? squares.trained : squares.others;
   }
-  if (*result->is_finite) return good;
+  if (std::isfinite(*result->squared_norm))
+    return BatchResult{
+        .loss = result->loss, .reduction = reduction, .squared_norm = result->squared_norm};
   if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
   return invalid(cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),
                  "if training has diverged, lower optimizer.lr");

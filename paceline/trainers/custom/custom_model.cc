@@ -9,6 +9,7 @@
 
 #include "paceline/base/copy.h"
 #include "paceline/base/text.h"
+#include "paceline/runtime/threaded_processor.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::worker {
@@ -100,18 +101,21 @@ class CustomModel final : public core::GradientSource, public core::Evaluation {
   }
 
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
-    auto next = model_.parameters.begin();
-    for (const auto shard : task.parameters) next = copy_to(shard, next);
-    gradient_.assign(dense_count_, 0);
+    // With one server and no tables, the model computes on the payloads themselves.
+    const bool is_direct = task.parameters.size() == 1 && task.tables.empty();
+    const std::span<const float> parameters = is_direct ? task.parameters[0] : joined(task);
+    gradient_.resize(is_direct ? 0 : dense_count_);
+    const std::span<float> gradient = is_direct ? task.gradient[0] : gradient_;
+    processing::fill(runtime::live_processor(), gradient, 0);
     const auto infos = std::span(model_.tensors).last(task.tables.size());
     std::deque<TableWriter> writers;
     std::vector<TableGradient*> tables;
     for (std::size_t t = 0; t < infos.size(); ++t)
       tables.push_back(&writers.emplace_back(infos[t].name, task.table_gradients[t]));
-    const auto loss = call_user(
-        model_.gradient, Batch{model_.parameters, task.samples, gradient_, task.seed, tables});
+    const auto loss =
+        call_user(model_.gradient, Batch{parameters, task.samples, gradient, task.seed, tables});
     if (!loss) return fail(loss.error());
-    task.write_gradient(gradient_);
+    if (!is_direct) task.write_gradient(gradient_);
     return core::GradientResult{.loss = static_cast<float>(*loss)};
   }
 
@@ -123,7 +127,13 @@ class CustomModel final : public core::GradientSource, public core::Evaluation {
   }
 
  private:
-  Model model_;  // From the first step on, its parameters are the current ones.
+  std::span<const float> joined(const core::GradientTask& task) {
+    auto next = model_.parameters.begin();
+    for (const auto shard : task.parameters) next = copy_to(shard, next);
+    return model_.parameters;
+  }
+
+  Model model_;  // Its parameters hold the tables, and the result of joined().
   std::size_t dense_count_;
   std::vector<float> gradient_;
 };

@@ -32,6 +32,9 @@ TEST(CustomModel, SeesOneVectorAndAZeroGradientInEachStep) {
     EXPECT_EQ(source->gradient(task).value().loss, 0.5);
     EXPECT_THAT(gradient, ElementsAre(1, 2, 3));
   }
+  const std::vector<float> whole{4, 5, 6};
+  ASSERT_TRUE(source->gradient({{7}, {whole}, {gradient}}));
+  EXPECT_EQ(gradient, whole);
   task.samples.clear();
   EXPECT_THAT(source->gradient(task).error().what, HasSubstr("no samples"));
 }

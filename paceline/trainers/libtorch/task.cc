@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <cmath>
 #include <cstddef>
 #include <map>
 #include <mutex>
@@ -18,8 +19,9 @@
 #include <ATen/ops/from_blob.h>
 
 #include "paceline/base/check.h"
-#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
+#include "paceline/processing/tensor_list.h"
+#include "paceline/runtime/threaded_processor.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::trainers {
@@ -135,7 +137,8 @@ class FlatModel {
       if (is_plain(part.value) && part.what.kind != TensorKind::Buffer) {
         float* to = part.value.mutable_data_ptr<float>();
         for_each_piece(shards, part.begin, size, [&](std::span<const float> piece) {
-          to = std::copy_n(piece.data(), piece.size(), to);
+          processing::copy(runtime::live_processor(), piece, {to, piece.size()});
+          to += piece.size();
         });
         continue;
       }
@@ -160,52 +163,28 @@ class FlatModel {
   void begin_gradient() { unread_ = parts_.size(); }
 
   // Copies the gradient from its end. During the backward pass it stops at a tensor without one.
-  // The gradient of a buffer is its value at set() minus its value now. Returns whether all values
-  // are finite.
-  bool get_gradient(std::span<const std::span<float>> shards, bool is_complete) {
+  // The gradient of a buffer is its value at set() minus its value now.
+  void get_gradient(std::span<const std::span<float>> shards, bool is_complete) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
     const at::NoGradGuard no_grad;
-    bool finite = true;
     for (; unread_ > 0; --unread_) {
-      const Part& part = parts_[unread_ - 1];
-      const std::size_t size = part.what.size();
+      Part& part = parts_[unread_ - 1];
       const at::Tensor& gradient = part.value.grad();
       if (part.what.kind == TensorKind::Trained && !gradient.defined() && !is_complete) break;
-      if (part.what.kind == TensorKind::Trained && gradient.defined() && is_plain(gradient)) {
-        const float* from = gradient.const_data_ptr<float>();
-        for_each_piece(shards, part.begin, size, [&](std::span<float> piece) {
-          finite &= copy_finite({from, piece.size()}, piece);
-          from += piece.size();
-        });
-        continue;
-      }
-      std::span<float> values;
-      for_each_piece(shards, part.begin, size, [&](std::span<float> piece) { values = piece; });
-      const bool is_cut = values.size() < size;
-      if (is_cut) {
-        copy_.resize(size);
-        values = copy_;
-      }
-      if (part.what.kind == TensorKind::Buffer) {
-        read(part.value, values);
-        // An infinity that stays infinite has not changed.
-        for (std::size_t i = 0; i < size; ++i) {
-          values[i] = part.before[i] == values[i] ? 0 : part.before[i] - values[i];
-        }
-        finite &= is_finite(values);
-      } else if (part.what.kind == TensorKind::Trained && gradient.defined()) {
-        read(gradient.is_sparse() ? gradient.to_dense() : gradient, values);
-        finite &= is_finite(values);
-      } else {
-        std::ranges::fill(values, 0.0F);
-      }
-      if (!is_cut) continue;
-      for_each_piece(shards, part.begin, size, [&](std::span<float> piece) {
-        std::ranges::copy(values.first(piece.size()), piece.begin());
-        values = values.subspan(piece.size());
-      });
+      const processing::TensorView view{
+          .values = float_gradient(part), .offset = part.begin, .count = part.what.size()};
+      part.squares = processing::gather(runtime::live_processor(), {&view, 1}, shards)[0].squares;
     }
-    return finite;
+  }
+
+  // See core::GradientResult.
+  double squared_norm() const {
+    double sum = 0;
+    for (const Part& part : parts_) {
+      if (part.what.kind == TensorKind::Trained || !std::isfinite(part.squares))
+        sum += part.squares;
+    }
+    return sum;
   }
 
  private:
@@ -214,7 +193,26 @@ class FlatModel {
     at::Tensor value;
     std::uint64_t begin = 0;         // in the flat vector
     std::vector<float> before = {};  // a buffer's values at the last set()
+    double squares = 0;              // Of its last gradient.
   };
+
+  // Returns the gradient in float32 on the host, or null for zeros. It lasts until the next call.
+  float* float_gradient(const Part& part) {
+    const at::Tensor& gradient = part.value.grad();
+    const bool has_gradient = part.what.kind == TensorKind::Trained && gradient.defined();
+    if (has_gradient && is_plain(gradient)) return gradient.mutable_data_ptr<float>();
+    if (!has_gradient && part.what.kind != TensorKind::Buffer) return nullptr;
+    copy_.resize(part.what.size());
+    if (has_gradient) {
+      read(gradient.is_sparse() ? gradient.to_dense() : gradient, copy_);
+      return copy_.data();
+    }
+    read(part.value, copy_);
+    // An infinity that stays infinite has not changed.
+    for (std::size_t i = 0; i < copy_.size(); ++i)
+      copy_[i] = part.before[i] == copy_[i] ? 0 : part.before[i] - copy_[i];
+    return copy_.data();
+  }
 
   void add(const NamedTensor& tensor, std::map<const void*, std::size_t>& places) {
     const at::Tensor& value = tensor.value;
@@ -244,7 +242,7 @@ class FlatModel {
   std::vector<Part> parts_;
   std::size_t unread_ = 0;  // parts
   std::uint64_t size_ = 0;
-  std::vector<float> copy_;  // scratch space for a tensor that spans shards
+  std::vector<float> copy_;  // scratch space for a tensor that spans shards, or needs a conversion
 };
 
 // ---- calls into LibTorch ----
@@ -330,8 +328,8 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
       const bool overlaps = what.on_final && loss.is_cpu() && !gpu_;
       backward_ = {.task = overlaps ? &what : nullptr, .announced = model_.size()};
       loss.backward();
-      const bool is_finite = model_.get_gradient(what.gradient, true) && backward_.is_finite;
-      return {.loss = loss.item<float>(), .is_finite = is_finite};
+      model_.get_gradient(what.gradient, true);
+      return {.loss = loss.item<float>(), .squared_norm = model_.squared_norm()};
     });
     backward_ = {};
     cancelled_ = nullptr;
@@ -359,7 +357,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
       model_.begin_gradient();
       return std::exchange(backward_, {}).task->on_final(model_.size());
     }
-    backward_.is_finite &= model_.get_gradient(backward_.task->gradient, false);
+    model_.get_gradient(backward_.task->gradient, false);
     if (backward_.announced - model_.unread() < kBucket) return;
     backward_.announced = model_.unread();
     backward_.task->on_final(backward_.announced);
@@ -379,7 +377,6 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   struct Backward {
     const core::GradientTask* task = nullptr;  // Null unless a push overlaps the running pass.
     std::uint64_t announced = 0;               // Last offset that on_final has got.
-    bool is_finite = true;
   };
 
   Task task_;

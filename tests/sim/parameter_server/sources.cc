@@ -108,7 +108,7 @@ Result<core::GradientResult> ScaledSource::gradient(const core::GradientTask& ta
       if (const Status ok = scaled.add(row, values); !ok) return fail(ok.error());
     }
   }
-  result->is_finite.reset();
+  result->squared_norm.reset();
   return result;
 }
 
