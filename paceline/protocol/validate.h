@@ -253,8 +253,9 @@ inline std::string_view validate(const Evaluated& evaluated) {
 inline constexpr std::uint64_t kMaxGlobalBatch = std::uint64_t{1} << 22U;
 inline constexpr std::uint64_t kMaxSteps = std::uint64_t{1} << 36U;
 inline constexpr std::uint64_t kMaxRoundSteps = 10'000;
-inline constexpr std::uint32_t kMaxBucketFloats = 1U << 21U;
-inline constexpr std::uint32_t kMaxSlice = 1000;  // The largest of Slicing::slices.
+inline constexpr std::uint32_t kMaxBucketFloats = 1U << 21U;      // To an aggregator.
+inline constexpr std::uint32_t kMaxHostBucketFloats = 1U << 26U;  // To the coordinator.
+inline constexpr std::uint32_t kMaxSlice = 1000;                  // The largest of Slicing::slices.
 inline constexpr std::uint32_t kMaxSlices = 4096;
 
 inline std::string_view validate(const Position& position) {
@@ -325,7 +326,7 @@ inline std::string_view validate(const Assign& assign) {
 }
 inline std::string_view validate(const BucketFormat& format) {
   if (is_quantized(format.compression)) return "a bucket with the parameter server's compression";
-  return require(format.begin <= kMaxFloats && format.floats <= kMaxBucketFloats &&
+  return require(format.begin <= kMaxFloats && format.floats <= kMaxHostBucketFloats &&
                      format.lossless <= format.floats && format.depth > 0 && format.depth < 128,
                  "a bucket that is too large");
 }

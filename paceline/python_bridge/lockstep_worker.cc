@@ -60,7 +60,7 @@ Status LockstepWorker::start(protocol::Enroll script, core::OwnMemory own) {
                               .script = std::move(script),
                               .seed = process_.config().run.seed,
                               .keeps_origin = process_.job().is_open},
-      process_.pool());
+      process_.pool(), process_.processor());
   thread_ = std::thread([this] { drive(); });
   return {};
 }

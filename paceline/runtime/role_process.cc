@@ -294,7 +294,8 @@ Result<int> coordinate(RunProcess& process) {
     const bool needs_encryption = config.cluster.trust == store::Trust::Owner &&
                                   config.sync.exchange == core::Transport::Auto;
     own.transport = needs_encryption ? core::Transport::Tls : config.sync.exchange;
-    return drive_coordinator<lockstep::Coordinator>(process, std::move(own), process.pool());
+    return drive_coordinator<lockstep::Coordinator>(process, std::move(own), process.pool(),
+                                                    process.processor());
   }
   auto policy = sync::make_policy(config.sync.policy);
   if (!policy) return fail(policy.error());
@@ -327,7 +328,7 @@ struct Watched {
 Result<int> aggregate(RunProcess& process) {
   process.make_driver({});
   if (auto ok = process.listen(); !ok) return fail(ok.error());
-  lockstep::Aggregator aggregator(process.pool());
+  lockstep::Aggregator aggregator(process.pool(), process.processor());
   return process.end(process.run(aggregator));
 }
 

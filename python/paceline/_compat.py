@@ -33,19 +33,22 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_INCREMENTS_LISTS = torch.__version__ >= "2.5"  # The comparison parses both texts.
 BatchNorm = torch.nn.modules.batchnorm._BatchNorm
 
 
 def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
-    """Groups parallel lists by dtype and device.
+    """Groups parallel lists by dtype, device and contiguity.
 
-    The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it.
+    The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it. One tensor in channels_last
+    would make CUDA launch a kernel for each tensor of its list.
     """
-    if all(len({(tensor.dtype, tensor.is_cpu or tensor.device) for tensor in tensors}) == 1 for tensors in lists):
+    kinds = [[(one.dtype, one.is_cpu or one.device, one.is_contiguous()) for one in tensors] for tensors in lists]
+    if all(len(set(of_list)) == 1 for of_list in kinds):
         return [list(map(list, lists))]
     groups: dict[object, list[tuple[torch.Tensor, ...]]] = {}
-    for row in zip(*lists, strict=True):
-        groups.setdefault(tuple((tensor.dtype, tensor.device) for tensor in row), []).append(row)
+    for kind, row in zip(zip(*kinds), zip(*lists, strict=True)):
+        groups.setdefault(kind, []).append(row)
     return [list(map(list, zip(*rows))) for rows in groups.values()]
 
 
@@ -58,6 +61,11 @@ def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -
 def copy_alike(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
     """Does what `copy_all` does, in one call. A list on an accelerator must have one dtype and one device."""
     torch._foreach_copy_(targets, sources)
+
+
+def scaled(tensors: list[torch.Tensor], factor: float) -> list[torch.Tensor]:
+    """Multiplies tensors of one dtype and one device, in one call. With the factor 1 it returns them as they are."""
+    return tensors if factor == 1 else list(torch._foreach_mul(tensors, factor))
 
 
 def buffers_at(places: Iterable[tuple[torch.nn.Module, str]]) -> list[Any]:
@@ -120,7 +128,7 @@ def write_counts(tensors: Iterable[torch.Tensor]) -> list[int]:
 
 def note_writes(tensors: list[torch.Tensor]) -> None:
     """Raises the version counters of tensors that C++ has written. A graph may have saved their old values."""
-    for some in [tensors] if torch.__version__ >= "2.5" else tensors:
+    for some in [tensors] if _INCREMENTS_LISTS else tensors:
         torch.autograd.graph.increment_version(some)
 
 

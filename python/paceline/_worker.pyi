@@ -356,8 +356,10 @@ class LockstepWorker:
 
     def set_precision(self, offset: int, precision: Precision) -> None: ...
 
-    def lend(self, offset: int, gradient: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool:
-        """The caller keeps a lent gradient alive until the exchange ends."""
+    def lend(self, tensors: HostTensors, factor: float) -> None:
+        """
+        Works like `HostTensors.gather`. The caller keeps the tensors until the exchange ends.
+        """
 
     def set_flags(self, flags: paceline._base.backend.StepFlags) -> None: ...
 
@@ -369,7 +371,15 @@ class LockstepWorker:
     def await_mean(self, seconds: float) -> tuple[Outcome, float]:
         """Also returns the sum of the weights, with `Outcome.MEAN`."""
 
-    def read_mean(self, offset: int, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> None: ...
+    def await_arrival(self, known: int, seconds: float) -> tuple[bool, int]:
+        """
+        Waits until the means begin at another offset than `known`. Returns whether the exchange has an outcome, and that offset.
+        """
+
+    def read_mean(self, tensors: HostTensors, factor: float) -> None:
+        """Works like `HostTensors.scatter`."""
+
+    def withdraw_mean(self) -> None: ...
 
     def reduced_flags(self) -> paceline._base.backend.ReducedFlags: ...
 

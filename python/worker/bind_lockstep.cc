@@ -6,6 +6,7 @@
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/lockstep_worker.h"
+#include "python/worker/host_tensors.h"
 #include "python/worker/module.h"
 #include "python/worker/records.h"
 
@@ -234,6 +235,45 @@ std::pair<Outcome, double> await_mean(LockstepWorker& self, double seconds) {
   return {outcome, weight};
 }
 
+std::pair<bool, std::size_t> await_arrival(LockstepWorker& self, std::size_t known,
+                                           double seconds) {
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
+  std::size_t offset = known;
+  const auto ask = [&](Worker& worker) {
+    auto* const step = worker.rounds().gradient_step();
+    if (step == nullptr) return Outcome::Failed;
+    offset = step->arrived();
+    if (step->has_outcome()) return Outcome::Failed;
+    return offset == known ? Outcome::Wait : Outcome::Mean;
+  };
+  const bool is_over = self.await(Outcome::Failed, ask, from_seconds(seconds)) == Outcome::Failed;
+  return {is_over, offset};
+}
+
+// The offsets of `tensors` count from the model's first float, and those of the result from the
+// vector's. Raises ValueError if a tensor does not fit.
+std::vector<lockstep::TensorView> in_vector(LockstepWorker& self, const HostTensors& tensors) {
+  const std::span<float> model = self.get([](Worker& worker) { return worker.script().model(); });
+  if (!processing::fits(tensors.views(), {&model, 1}))
+    throw nb::value_error("a tensor exceeds the vector");
+  const std::size_t header = vector_of(self).size() - model.size();
+  std::vector<lockstep::TensorView> views(tensors.views().begin(), tensors.views().end());
+  for (lockstep::TensorView& view : views) view.offset += header;
+  return views;
+}
+
+void lend(LockstepWorker& self, const HostTensors& tensors, float factor) {
+  const std::vector<lockstep::TensorView> views = in_vector(self, tensors);
+  self.use_exchange([&](auto& step) { step.load(views, factor); });
+}
+
+// Only the script's calls change the mean. So the copy needs no lock, and other means can arrive.
+void read_mean(LockstepWorker& self, const HostTensors& tensors, float factor) {
+  const lockstep::Gradient* mean = nullptr;
+  self.use_exchange([&](auto& step) { mean = &step.mean(); });
+  if (mean != nullptr) mean->store(in_vector(self, tensors), factor);
+}
+
 // The script exchanges a gradient, and ends its step.
 void bind_step(LockstepClass& type) {
   type.def(
@@ -250,16 +290,8 @@ void bind_step(LockstepClass& type) {
             self.use([&](Worker& worker) { worker.script().precisions[offset] = precision; });
           },
           "offset"_a, "precision"_a, kNoGil)
-      .def(
-          "lend",
-          [](LockstepWorker& self, std::size_t offset, const Floats& gradient) {
-            bool is_lent = false;
-            self.use_exchange(
-                [&](auto& step) { is_lent = step.lend(offset, floats_in(gradient)); });
-            return is_lent;
-          },
-          "offset"_a, "gradient"_a, kNoGil,
-          "The caller keeps a lent gradient alive until the exchange ends.")
+      .def("lend", &lend, "tensors"_a, "factor"_a, kNoGil,
+           "Works like `HostTensors.gather`. The caller keeps the tensors until the exchange ends.")
       .def(
           "set_flags",
           [](LockstepWorker& self, const protocol::StepFlags& flags) {
@@ -283,12 +315,15 @@ void bind_step(LockstepClass& type) {
           kNoGil, "Any thread may call this.")
       .def("await_mean", &await_mean, "seconds"_a, kNoGil,
            "Also returns the sum of the weights, with `Outcome.MEAN`.")
+      .def("await_arrival", &await_arrival, "known"_a, "seconds"_a, kNoGil,
+           "Waits until the means begin at another offset than `known`. Returns whether the "
+           "exchange has an outcome, and that offset.")
+      .def("read_mean", &read_mean, "tensors"_a, "factor"_a, kNoGil,
+           "Works like `HostTensors.scatter`.")
       .def(
-          "read_mean",
-          [](LockstepWorker& self, std::size_t offset, const Floats& out) {
-            self.use_exchange([&](auto& step) { step.mean().read_mean(offset, floats_in(out)); });
-          },
-          "offset"_a, "out"_a, kNoGil)
+          "withdraw_mean",
+          [](LockstepWorker& self) { self.use_exchange([](auto& step) { step.withdraw_mean(); }); },
+          kNoGil)
       .def(
           "reduced_flags",
           [](LockstepWorker& self) {

@@ -20,10 +20,10 @@ pytestmark = [pytest.mark.full, pytest.mark.usefixtures("sim_device")]
 SCRIPT = """
 import json, zlib
 import sim_device, torch, paceline
-from paceline._state import tensors
+from paceline._state import chunks, tensors
 from torch import nn
 
-tensors._BUCKET, tensors._CHUNK = 3000, 2500
+tensors._BUCKET, chunks._CHUNK = 3000, 2500
 device = "cpu" if paceline.rank() in {on_cpu} else "sim"
 
 class Narrow(nn.Linear):
@@ -215,16 +215,14 @@ weights = torch.nn.ParameterList(
     torch.zeros(1000, dtype=dtype, device="sim") for dtype in [torch.bfloat16, torch.float32] * 10
 )
 model, sent, norms = tensors.FlatModel([weights]), collections.Counter(), []
-engine = mock.Mock(reduced_flags=ReducedFlags, await_sum=lambda count_open: None if count_open() else 6.0)
-group = mock.Mock(calls=[])
+engine = mock.Mock(reduced_flags=ReducedFlags, await_mean=lambda count_open: None if count_open() else 6.0)
+group = mock.Mock(calls=[], types=[], totals=(0, 0), device=weights[0].device)
 group.backend.allreduce = lambda values: sent.update({values[0].mul_(2).dtype: values[0].nbytes})
 exchange, gradients = (
-    collective.CollectiveExchange(engine, group, model, weights[0].device, False),
+    collective.CollectiveExchange(engine, group, model, False),
     GradientAverager(model, [], False),
 )
-assignment = Assignment(
-    0, "synchronous", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True
-)
+assignment = Assignment(0, "synchronous", [], collective=lambda: exchange, is_compared=True)
 gradients.begin(engine, check_norm=norms.append, assignment=assignment)
 gradients.weight = 3
 loss = sum(own.float().sum() for own in weights)
@@ -234,8 +232,8 @@ gradients.check_norm(is_scaled=False)
 assert sim_device.waits.total() == 2, (
     f"one for the backward pass, and one for the header of the mean: {sim_device.waits}"
 )
-gradients.report_norms()
-assert (sent[torch.bfloat16], sent[torch.float32]) == (20_000, 40_000) and all(
+gradients.norms.report()
+assert (sent[torch.bfloat16], sent[torch.float32]) == (20_000, 40_000 + 4 * 21) and all(
     (own.grad.cpu() == 1).all() for own in weights
 )
 assert round(norms[0] ** 2) == round(engine.offer.call_args.args[1] ** 2) == 20_000

@@ -187,6 +187,7 @@ class FakeBackend:
 
     def begin_phase(self, enrollment, replica):
         self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
+        self.flat = replica.model.view(self.vector[-replica.model.size :])
         self.sent, self.unsent = self.vector.clone(), len(self.vector)
 
     def next(self, epoch, until, sync_step):
@@ -346,16 +347,28 @@ class FakeBackend:
         if offset == 0:
             self.run.vectors.setdefault((self.step, self.exchanges), {})[self.rank] = weight, self.sent.double()
 
-    def await_mean(self):
+    def arrivals(self):
+        """The run gives up a first attempt, which has other means."""
+        self.vector.fill_(float("nan"))
+        yield from (len(self.vector) // 4, len(self.vector))
+        self.take_mean()
+        yield len(self.vector) // 2
+
+    def withdraw_mean(self):
+        self.vector[:] = self.sent
+
+    def take_mean(self):
         vectors = self.run.vectors[self.step, self.exchanges]
         self.run.wait(lambda: len(vectors) == len(self.run.shares(self.step)))
-        self.exchanges += 1
-        self.is_failed = self.run.aborts.get(self.step) == self.exchanges - 1
-        if self.is_failed:
-            return None
         total = sum(weight for weight, _ in vectors.values())
         self.vector[:] = sum(weight / total * vector for _, (weight, vector) in sorted(vectors.items()) if weight)
         return total
+
+    def await_mean(self):
+        total = self.take_mean()
+        self.exchanges += 1
+        self.is_failed = self.run.aborts.get(self.step) == self.exchanges - 1
+        return None if self.is_failed else total
 
 
 class SparseBackend:

@@ -16,11 +16,12 @@ from paceline._adapters.loops import LoaderLoop
 from paceline._base import transfers
 from paceline._base.backend import Assignment, ReducedFlags
 from paceline._engines.collective import CollectiveExchange
-from paceline._engines.zero_copy import ZeroCopyView
-from paceline._state import tensors
+from paceline._state import chunks, tensors
+from paceline._state.flat_view import FlatView
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
+from paceline._state.values import SMALL
 from paceline._step.gradients import GradientAverager
 from torch import nn
 from torch.utils._python_dispatch import TorchDispatchMode
@@ -48,11 +49,11 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
     def assignment(backend, *args):
         model = backend.replica.model
         if not route and is_collective:
-            engine = mock.Mock(reduced_flags=ReducedFlags, await_sum=lambda _: 1.0)
-            exchange = CollectiveExchange(engine, mock.Mock(calls=[]), model, model.devices()[0], False)
-            route["collective"] = lambda: (exchange, exchange.flat)
-        elif not route:
-            route["flat"] = ZeroCopyView(None, model, backend.vector)
+            engine = mock.Mock(reduced_flags=ReducedFlags, await_mean=lambda _: 1.0)
+            exchange = CollectiveExchange(
+                engine, mock.Mock(calls=[], types=[], totals=(0, 0), device=model.devices()[0]), model, False
+            )
+            route["collective"] = lambda: exchange
         return dataclasses.replace(usual(backend, *args), check_norm=checked.append, is_compared=True, **route)
 
     def count(session):
@@ -87,12 +88,12 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
     added = FakeRun(lambda _: [8]).train(count, 1)[0] - count(None)
     # Each running statistic is written through its `.data`, which launches no kernel.
     added -= {"detach.default": 2 * norms}
-    assert checked and added["_foreach_copy_.default"] and added.total() <= 120, added
+    assert checked and bool(added["_foreach_copy_.default"]) == (DEVICE != "cpu") and added.total() <= 120, added
 
 
 @pytest.mark.parametrize("scale", [1.0, 4.0])
 def test_a_view_follows_tensors_that_change_their_data_type_or_device(monkeypatch, scale):
-    monkeypatch.setattr(tensors, "_CHUNK", 20)
+    monkeypatch.setattr(chunks, "_CHUNK", 20)
     torch.manual_seed(0)
     model = FlatModel(
         [nn.ParameterList(torch.zeros(shape) for shape in [(3,), (2, 2), (2, 3, 4, 2), (), (5, 5), (2,), (3, 2)])]
@@ -117,8 +118,8 @@ def test_a_view_follows_tensors_that_change_their_data_type_or_device(monkeypatc
 
 
 def test_a_view_keeps_no_gradient_alive():
-    flat, gradient = tensors.FlatView([torch.Size([4])], torch.zeros(4)), torch.ones(4, device=DEVICE)
-    flat.load([0], [gradient])
+    flat, gradient = FlatView([torch.Size([4])], torch.zeros(4)), torch.ones(4, device=DEVICE)
+    flat.load(range(1), [gradient])
     storage = weakref.ref(gradient.untyped_storage())
     del gradient
     assert storage() is None
@@ -141,7 +142,7 @@ def test_a_savepoint_restores_buffers_that_the_script_has_replaced():
 
 @pytest.mark.parametrize("step", [None, 0, 4])
 def test_stacked_gradients_have_the_norm_of_single_ones(step):
-    shapes = [(), (3,), (2, 2), (5, 2), (7, tensors.SMALL // 2)] * 3
+    shapes = [(), (3,), (2, 2), (5, 2), (7, SMALL // 2)] * 3
     gradients = [torch.randn(shape).div(torch.Size(shape).numel() ** 0.5).to(DEVICE) for shape in shapes]
     sampler = GradientSampler(gradients)
     gradients[5:9] = None, gradients[6].bfloat16(), gradients[7].cpu(), gradients[8].cpu().to_sparse()
@@ -163,7 +164,8 @@ def test_a_bucket_leaves_with_its_last_gradient_in_any_order(monkeypatch):
             lambda _, index=index: sent.update({index: exchange.ready.call_count})
         )
     for _ in range(30):
-        exchange = mock.Mock(vector=torch.zeros(25), await_mean=lambda: None)
+        exchange = mock.Mock(vector=torch.zeros(25), await_mean=lambda: None, arrivals=tuple)
+        exchange.flat = model.view(exchange.vector[13:])
         averager.begin(exchange, assignment=Assignment(0, "synchronous", []))
         sent.clear()
         sum(model.parameters[index] * 2 for index in torch.randperm(12)).backward()

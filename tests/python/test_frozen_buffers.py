@@ -29,9 +29,9 @@ def test_quantized_weights_are_hashed_and_never_copied():
         list(model.all_buffers()) == model.names[: model.buffer_count] == ["largest_input"]
         and not model.inexact_tensors()
     )
-    before = model.frozen_hash()
+    before = model.frozen.hash()
     layer.qweight[1, 1] += 1
-    assert model.frozen_hash() != before
+    assert model.frozen.hash() != before
     layer.weight = nn.Parameter(torch.zeros(3, 3))
     assert "scales" in FlatModel([layer]).names
 

@@ -96,7 +96,7 @@ def test_very_many_tensors_share_their_facts(monkeypatch):
 def test_a_prepared_model_is_compared_unless_it_trains_or_is_an_average():
     def described():
         flat = FlatModel([adapter], frozen_models=session.components.frozen_models())
-        return flat.names, [fact.name for fact in frozen.describe(flat.frozen_tensors())], flat.frozen_hash()
+        return flat.names, [fact.name for fact in frozen.describe(flat.frozen.tensors())], flat.frozen.hash()
 
     base, adapter, average = (torch.nn.Linear(4, 4, bias=False) for _ in range(3))
     session = Session(Settings())

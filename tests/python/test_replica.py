@@ -12,7 +12,7 @@ import numpy
 import pytest
 import torch
 from paceline._engines import pull
-from paceline._state import state, tensors
+from paceline._state import chunks, state
 from paceline._data.generators import Generators
 from paceline._data.order import Order
 from paceline._state.replica import Progress, Replica
@@ -29,7 +29,7 @@ def travelled(tree):
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_model_travels_and_comes_back(monkeypatch, dtype):
-    monkeypatch.setattr(tensors, "_CHUNK", 7)
+    monkeypatch.setattr(chunks, "_CHUNK", 7)
     module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(
         dtype, memory_format=torch.channels_last
     )
@@ -49,9 +49,9 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
 def test_a_frozen_parameter_is_hashed_and_noticed_when_it_trains():
     module = nn.Sequential(nn.Linear(3, 2), nn.Linear(2, 1).requires_grad_(False))
     model = FlatModel([module])
-    before = model.frozen_hash()
+    before = model.frozen.hash()
     module[1].bias += 1
-    assert model.frozen_hash() != before and model.names == ["0.weight", "0.bias"]
+    assert model.frozen.hash() != before and model.names == ["0.weight", "0.bias"]
     assert not model.has_grown()
     module.requires_grad_(True)
     assert model.has_grown() and model.added == set(module[1].parameters())

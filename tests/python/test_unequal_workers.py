@@ -178,11 +178,11 @@ def test_offloaded_weights_count_as_frozen_ones(options):
             model(batch).square().mean().backward()
             optimizer.step()
             optimizer.zero_grad()
-        assert FlatModel([model], [optimizer]).frozen_hash() == expected
+        assert FlatModel([model], [optimizer]).frozen.hash() == expected
         return model[1].state_dict()
 
-    expected = FlatModel([make(False)]).frozen_hash()
-    assert FlatModel([make(True, seed=1)]).frozen_hash() != expected
+    expected = FlatModel([make(False)]).frozen.hash()
+    assert FlatModel([make(True, seed=1)]).frozen.hash() != expected
     torch.testing.assert_close(
         FakeRun(lambda step: [8, 8] if step else [16], background_audit=True).train(script, 2), [script(None)] * 2
     )

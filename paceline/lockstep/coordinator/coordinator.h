@@ -22,7 +22,9 @@ namespace paceline::lockstep {
 // Invariant: the run has members only while it has a Training.
 class Coordinator {
  public:
-  Coordinator(Options options, BufferPool& pool) : run_(std::move(options), pool) {}
+  Coordinator(Options options, BufferPool& pool,
+              processing::Processor& processor = processing::serial_processor())
+      : run_(std::move(options), pool, processor) {}
 
   core::Outputs step(Time now, const core::Input& input);
   const core::RunStats& stats() const { return run_.stats; }

@@ -7,6 +7,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/optim/mean.h"
+#include "paceline/protocol/validate.h"
 
 namespace paceline::lockstep {
 
@@ -106,7 +107,7 @@ Payload Averager::average(const Terms& terms, const BucketFormat& format) {
     }
     weighted.push_back({floats(term.values), static_cast<float>(term.weight / total)});
   }
-  optim::mean_into(mean, weighted, 1);
+  optim::mean_into(mean, weighted, 1, processor_);
   if (format.compression == Compression::Float32) return payload;
   for (std::size_t block = 0; block < types.size(); ++block) {
     const std::span<float> rest = mean.subspan(format.lossless + block * compression::kBlock);
@@ -122,7 +123,8 @@ core::Outputs Aggregator::step(Time now, const core::Input& input) {
     const auto* bucket = std::get_if<protocol::Bucket>(&received->message);
     if (bucket == nullptr || received->from.role != Role::Worker) return outputs;
     const WorkerId worker{received->from.index};
-    if (averager_.take(worker, *bucket, received->payload) == Averager::Taken::Broken ||
+    if (bucket->format.floats > protocol::kMaxBucketFloats ||
+        averager_.take(worker, *bucket, received->payload) == Averager::Taken::Broken ||
         averager_.kept(worker) > kMaxWindow) {
       out_.log(core::Level::Warning,
                cat("worker ", worker, " has sent a bucket that does not fit, or too many"));

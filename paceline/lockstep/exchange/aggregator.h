@@ -6,6 +6,7 @@
 
 #include "paceline/core/outbox.h"
 #include "paceline/lockstep/exchange/packing.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::lockstep {
 
@@ -22,7 +23,8 @@ inline constexpr std::size_t kMaxWindow = 32;
 //   (2) it keeps a worker's buckets only for the last attempt that the worker has sent.
 class Averager {
  public:
-  Averager(core::Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
+  Averager(core::Outbox& out, BufferPool& pool, processing::Processor& processor)
+      : out_(out), pool_(pool), processor_(processor) {}
 
   enum class Taken : std::uint8_t { Kept, Averaged, Broken };  // Broken: the bucket does not fit.
   // With Averaged, `sent` gets the mean.
@@ -51,6 +53,7 @@ class Averager {
 
   core::Outbox& out_;
   BufferPool& pool_;
+  processing::Processor& processor_;
   std::map<Key, Terms> open_;
   std::map<WorkerId, Sender> senders_;
   ErrorFeedback feedback_;
@@ -61,7 +64,9 @@ class Averager {
 // StopRequested.
 class Aggregator {
  public:
-  explicit Aggregator(BufferPool& pool) : averager_(out_, pool) {}
+  explicit Aggregator(BufferPool& pool,
+                      processing::Processor& processor = processing::serial_processor())
+      : averager_(out_, pool, processor) {}
   Aggregator(const Aggregator&) = delete;  // Its parts refer to each other.
 
   core::Outputs step(Time now, const core::Input& input);

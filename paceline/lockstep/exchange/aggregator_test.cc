@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/lockstep/planner/spread.h"
+#include "paceline/protocol/validate.h"
 
 namespace paceline::lockstep::aggregator_test {
 
@@ -78,6 +79,13 @@ TEST_F(Averaging, ABucketThatIsShorterThanItSaysCostsItsSenderTheLink) {
   EXPECT_TRUE(has_disconnected);
 }
 
+// Without weight a bucket has no payload, whose size the link would limit.
+TEST_F(Averaging, ABucketThatOnlyTheCoordinatorMayGetCostsItsSenderTheLink) {
+  const protocol::Bucket bucket{.workers = 1, .format = {.floats = protocol::kMaxBucketFloats + 1}};
+  const core::Outputs outputs = role.step({}, core::Received{worker_node({0}), bucket, nullptr});
+  EXPECT_TRUE(std::holds_alternative<core::Disconnect>(outputs.back()));
+}
+
 TEST_F(Averaging, ABucketBeyondTheWindowCostsItsSenderTheLink) {
   for (std::uint32_t index = 0; index <= kMaxWindow; ++index) {
     EXPECT_FALSE(has_disconnected);
@@ -103,7 +111,8 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
   Encoder encoder({.slicing = four.slicing, .route = {0, 4, four.owners}}, layout, {.steps = 1},
                   links, pool);
   std::vector<float> vector(layout.size());
-  encoder.ready(Gradient(vector), 0, 1, out);
+  encoder.pack(Gradient(vector), 0, 1);
+  encoder.ready(out);
   EXPECT_EQ(std::exchange(outputs, {}).size(),
             1 + layout.buckets() / 4);  // The first is the Offer.
   encoder.note({.index = layout.buckets() - 2}, out);

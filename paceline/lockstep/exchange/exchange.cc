@@ -38,7 +38,9 @@ std::optional<Layout> Layout::sliced(const protocol::Slicing& slicing) const {
   }
   const std::size_t stripe = size_ / slicing.stripes;
   const std::size_t largest = stripe * std::ranges::max(slicing.slices) / layout.cuts_.back() + 3;
-  const bool fits = stripe >= slicing.slices.size() && largest <= protocol::kMaxBucketFloats;
+  const std::size_t limit =
+      slicing.slices.size() > 1 ? protocol::kMaxBucketFloats : protocol::kMaxHostBucketFloats;
+  const bool fits = stripe >= slicing.slices.size() && largest <= limit;
   return fits ? std::optional(std::move(layout)) : std::nullopt;
 }
 
@@ -121,23 +123,30 @@ Encoder::Encoder(const protocol::Assign& round, Layout layout, protocol::Bucket 
       sent_(packed_),
       gathered_(packed_) {}
 
-void Encoder::ready(const Gradient& gradient, std::size_t offset, double weight,
-                    core::Outbox& out) {
-  if (packed_ == 0) return;
-  head.weight = weight;
+// A vector without weight is not sent.
+double Encoder::pack(const Gradient& gradient, std::size_t offset, double weight) {
+  if (packed_ > 0) head.weight = weight;
+  double squares = 0;
   while (packed_ > 0 && layout_.bucket(packed_ - 1).begin >= offset) {
     const BucketFormat format = layout_.format(--packed_, encoding_.compression);
-    buckets_[packed_] = gradient.pack(format, pool_);
+    if (!(weight > 0)) continue;
+    Gradient::Packed packed = gradient.pack(format, pool_);
+    buckets_[packed_] = std::move(packed.payload);
+    squares += packed.squares;
   }
-  if (packed_ == 0 && is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head));
+  return squares;
+}
+
+void Encoder::ready(core::Outbox& out) {
+  if (packed_ == 0 && is_spread(route_) && !std::exchange(has_offered_, true))
+    out.send(kCoordinator, protocol::offer_of(head));
   send(out);
 }
 
 void Encoder::ready(std::vector<Payload> buckets, core::Outbox& out) {
   buckets_ = std::move(buckets);
   packed_ = 0;
-  if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head));
-  send(out);
+  ready(out);
 }
 
 // A message without a link would be lost, so a bucket waits for the link to its owner.
@@ -180,6 +189,17 @@ void Encoder::note(const protocol::Mean& mean, core::Outbox& out) {
     out.send(kCoordinator, protocol::Gathered{head.exchange, route_.attempt, largest_mean_});
   }
   send(out);
+}
+
+std::size_t Encoder::arrived() const {
+  return gathered_ < layout_.buckets() ? layout_.bucket(gathered_).begin : layout_.size();
+}
+
+void Encoder::withdraw_mean(Gradient& gradient) const {
+  for (std::uint32_t index = 0; index < layout_.buckets(); ++index) {
+    if (buckets_[index])
+      gradient.take_mean(layout_.format(index, encoding_.compression), buckets_[index]);
+  }
 }
 
 }  // namespace paceline::lockstep

@@ -84,8 +84,9 @@ class Encoder {
           const AggregatorLinks& links, BufferPool& pool);
 
   // The floats from `offset` on are final. The offset falls from call to call, and 0 completes the
-  // vector. `weight` is the same in all calls.
-  void ready(const Gradient& gradient, std::size_t offset, double weight, core::Outbox& out);
+  // vector. `weight` is the same in all calls. Returns the squared norm of the new buckets.
+  double pack(const Gradient& gradient, std::size_t offset, double weight);
+  void ready(core::Outbox& out);  // Sends what is packed.
   void ready(std::vector<Payload> buckets,
              core::Outbox& out);  // They are packed, and the head is whole.
   void send(core::Outbox& out);   // Call it when a link has come up.
@@ -95,6 +96,10 @@ class Encoder {
   void note(const protocol::Mean& mean, core::Outbox& out);          // It must await this mean.
 
   const Payload& bucket(std::uint32_t index) const { return buckets_[index]; }
+  // Offset from which the vector has the means of the latest attempt.
+  std::size_t arrived() const;
+  // Puts the packed buckets in the place of the gradient's mean.
+  void withdraw_mean(Gradient& gradient) const;
 
   // The header that is sent with each bucket. The caller sets its `norm`, `flags` and
   // `forbids_abort` before the last ready().
@@ -110,6 +115,7 @@ class Encoder {
   std::vector<Payload> buckets_;
   std::vector<bool> has_mean_;
   float largest_mean_ = 0;
+  bool has_offered_ = false;
   // Lowest indices of the buckets that are packed, that are sent, and that have their means.
   std::uint32_t packed_;
   std::uint32_t sent_;

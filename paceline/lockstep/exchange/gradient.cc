@@ -1,8 +1,8 @@
 #include "paceline/lockstep/exchange/gradient.h"
 
 #include <algorithm>
+#include <array>
 
-#include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 
 namespace paceline::lockstep {
@@ -14,63 +14,108 @@ auto entry_at(const auto& entries, std::size_t offset) {
   return next == entries.begin() ? next : std::prev(next);
 }
 
+// Returns the part of a tensor between these offsets of the vector. It must have such a part.
+TensorView clip(const TensorView& tensor, std::size_t begin, std::size_t end) {
+  begin = std::max(begin, tensor.offset);
+  std::size_t width = 0;
+  kernels::visit_format(tensor.element,
+                        [&]<typename Format>(Format) { width = sizeof(typename Format::Stored); });
+  return {static_cast<std::byte*>(tensor.values) + (begin - tensor.offset) * width, tensor.element,
+          begin, std::min(end, tensor.offset + tensor.count) - begin};
+}
+
+// processing::scatter() only reads its vector.
+std::span<float> as_source(const Payload& payload) {
+  const std::span<const float> values = floats(payload);
+  return {const_cast<float*>(values.data()), values.size()};
+}
+
 }  // namespace
 
-std::vector<Gradient::Run> Gradient::runs(std::size_t begin, std::size_t end) const {
-  std::vector<Run> found;
-  const auto add = [&](std::size_t offset, std::span<const float> values, bool is_lent) {
-    const std::size_t stop = std::min(end, offset + values.size());
-    if (stop <= begin) return;
-    found.push_back({begin, values.subspan(begin - offset, stop - begin), is_lent});
-    begin = stop;
-  };
-  for (auto loan = entry_at(lent_, begin); loan != lent_.end() && begin < end; ++loan) {
-    add(0, vector_.first(loan->first), false);
-    add(loan->first, loan->second, true);
+void Gradient::load(std::span<const TensorView> tensors, float factor, std::size_t first_lent) {
+  std::vector<TensorView> copied;
+  auto next = lent_.end();
+  for (const TensorView& tensor : tensors) {
+    if (tensor.values == nullptr || tensor.offset < first_lent) {
+      copied.push_back(tensor);
+      continue;
+    }
+    next = std::next(lent_.insert_or_assign(next, tensor.offset, tensor));
+    lent_factor_ = factor;
   }
-  add(0, vector_, false);
-  return found;
+  processing::gather(*processor_, copied, {&vector_, 1}, factor);
 }
 
-double Gradient::squares(std::size_t begin, std::size_t end) const {
-  double sum = 0;
-  for (const Run& run : runs(begin, end)) sum += sum_of_squares(run.values);
-  return sum;
-}
-
-Payload Gradient::pack(const BucketFormat& format, BufferPool& pool) const {
+Gradient::Runs Gradient::runs_of(const BucketFormat& format) const {
+  Runs runs;
   const std::size_t end = format.begin + format.floats;
+  std::size_t done = format.begin;
+  const auto fill_gap = [&](std::size_t stop) {
+    if (done < stop) runs.in_vector.push_back({&vector_[done], {}, done, stop - done});
+    done = std::max(done, stop);
+  };
+  fill_gap(format.begin + format.lossless);
+  for (auto loan = entry_at(lent_, done); loan != lent_.end() && loan->first < end; ++loan) {
+    if (loan->first + loan->second.count <= done) continue;
+    fill_gap(loan->first);
+    done += runs.lent.emplace_back(clip(loan->second, done, end)).count;
+  }
+  fill_gap(end);
+  return runs;
+}
+
+Gradient::Packed Gradient::pack(const BucketFormat& format, BufferPool& pool) const {
   if (format.compression == Compression::Float32) {
     const MutablePayload bucket = pool.take(format.floats * sizeof(float));
-    for (const Run& run : runs(format.begin, end))
-      copy_to(run.values, floats(bucket).subspan(run.offset - format.begin).begin());
-    return bucket;
+    const std::array flat{vector_.first(format.begin), floats(bucket)};
+    const auto [lent, in_vector] = runs_of(format);
+    double squares = 0;
+    for (const auto& digest : processing::gather(*processor_, lent, flat, lent_factor_))
+      squares += digest.squares;
+    const auto digests = processing::gather(*processor_, in_vector, flat);
+    for (std::size_t run = format.lossless > 0 ? 1 : 0; run < digests.size(); ++run)
+      squares += digests[run].squares;
+    return {bucket, squares};
   }
+  const std::size_t end = format.begin + format.floats;
   std::vector<Precision> blocks;
   for (std::size_t at = format.begin + format.lossless; at < end; at += compression::kBlock) {
     const auto type = entry_at(types_, std::min(at + compression::kBlock, end) - 1);
     blocks.push_back(type != types_.end() && type->first <= at ? type->second : Precision::Float32);
   }
-  return pack_narrow(format, vector_.subspan(format.begin, format.floats), blocks, pool);
+  const std::span<const float> values = vector_.subspan(format.begin, format.floats);
+  const double squares = sum_of_squares(values.subspan(format.lossless));
+  return {pack_narrow(format, values, blocks, pool), squares};
 }
 
 void Gradient::take_mean(const BucketFormat& format, const Payload& mean) {
-  if (lent_.empty()) return unpack(format, mean, vector_.subspan(format.begin, format.floats));
-  means_[format.begin] = mean;
-  for (const auto& [offset, own, is_lent] : runs(format.begin, format.begin + format.floats)) {
-    if (!is_lent) read_mean(offset, vector_.subspan(offset, own.size()));
-  }
+  if (format.compression != Compression::Float32)
+    return unpack(format, mean, vector_.subspan(format.begin, format.floats));
+  const Runs runs = runs_of(format);
+  if (!runs.lent.empty()) means_[format.begin] = mean;
+  processing::scatter(*processor_, runs.in_vector,
+                      std::array{vector_.first(format.begin), as_source(mean)});
 }
 
-void Gradient::read_mean(std::size_t offset, std::span<float> tensor) const {
-  for (auto mean = entry_at(means_, offset); mean != means_.end(); ++mean) {
-    const std::span<const float> values = floats(mean->second);
-    const std::size_t begin = std::max(offset, mean->first);
-    const std::size_t end = std::min(offset + tensor.size(), mean->first + values.size());
-    if (begin >= end) return;
-    copy_to(values.subspan(begin - mean->first, end - begin),
-            tensor.subspan(begin - offset).begin());
+// The kernel reads lent tensors from a chain of their means. The vector stands in for each gap.
+void Gradient::store(std::span<const TensorView> tensors, float factor) const {
+  std::vector<TensorView> lent;
+  std::vector<TensorView> in_vector;
+  for (const TensorView& tensor : tensors) {
+    if (tensor.values != nullptr)
+      (lent_.contains(tensor.offset) ? lent : in_vector).push_back(tensor);
   }
+  processing::scatter(*processor_, in_vector, {&vector_, 1}, factor);
+  if (lent.empty()) return;
+  std::vector<std::span<float>> chain;
+  std::size_t done = 0;
+  for (auto mean = entry_at(means_, lent.front().offset);
+       mean != means_.end() && done < lent.back().offset + lent.back().count; ++mean) {
+    chain.push_back(vector_.subspan(done, mean->first - done));
+    done = mean->first + chain.emplace_back(as_source(mean->second)).size();
+  }
+  chain.push_back(vector_.subspan(done));
+  processing::scatter(*processor_, lent, chain, factor);
 }
 
 }  // namespace paceline::lockstep

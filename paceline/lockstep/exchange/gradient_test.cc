@@ -6,22 +6,30 @@ namespace paceline::lockstep::gradient_test {
 
 using ::testing::ElementsAre;
 
+// The vector has a header, a copied tensor, a lent one in float64, and one without values.
 TEST(Gradient, ALentTensorPassesTwoBucketsAndNeverTheVector) {
   HeapPool pool;
-  std::vector<float> vector{1, 0, 0, 0, 5};
-  const std::vector<float> tensor{2, 3, 4};
+  std::vector<float> vector{7, 0, 0, 0, 0, 9};
+  std::vector<float> copied{2};
+  std::vector<double> lent{4, 6, 8};
+  const std::vector<TensorView> tensors{{copied.data(), kernels::Element::Float32, 1, 1},
+                                        {lent.data(), kernels::Element::Float64, 2, 3},
+                                        {.offset = 5, .count = 1}};
   Gradient gradient(vector);
-  gradient.lend(1, tensor);
-  EXPECT_EQ(gradient.squares(2, 5), 50);
-  for (const BucketFormat& format : {BucketFormat{3, 2}, BucketFormat{0, 3}}) {
-    std::vector<float> doubled(format.floats);
-    add_unpacked(format, gradient.pack(format, pool), 2, doubled);
-    gradient.take_mean(format, pack(format, doubled, pool));
+  gradient.load(tensors, 0.5F, 2);
+  double squares = 0;
+  for (const BucketFormat& format : {BucketFormat{4, 2}, BucketFormat{0, 4, 1}}) {
+    const Gradient::Packed packed = gradient.pack(format, pool);
+    squares += packed.squares;
+    std::vector<float> mean(format.floats, 1);
+    add_unpacked(format, packed.payload, 1, mean);
+    gradient.take_mean(format, pack(format, mean, pool));
   }
-  std::vector<float> mean(3);
-  gradient.read_mean(1, mean);
-  EXPECT_THAT(mean, ElementsAre(4, 6, 8));
-  EXPECT_THAT(vector, ElementsAre(2, 0, 0, 0, 10));
+  EXPECT_EQ(squares, 1 + 4 + 9 + 16);
+  EXPECT_THAT(vector, ElementsAre(8, 2, 0, 0, 0, 1));
+  gradient.store(tensors, 2);
+  EXPECT_THAT(copied, ElementsAre(4));
+  EXPECT_THAT(lent, ElementsAre(6, 8, 10));
 }
 
 // Autocast gives bfloat16 values to float32 gradients too. Their mean needs all bits.
@@ -31,7 +39,8 @@ TEST(Gradient, ABlockHasTheTypeOfItsWeightsWhateverItsValues) {
   std::vector<float> vector(512, 1);
   const Gradient gradient(vector, {{128, Float16}, {300, BFloat16}});
   std::vector<Precision> types;
-  compression::widen(gradient.pack({0, 512, 0, Compression::BFloat16}, pool)->bytes(), 512, types);
+  compression::widen(gradient.pack({0, 512, 0, Compression::BFloat16}, pool).payload->bytes(), 512,
+                     types);
   EXPECT_THAT(types, ElementsAre(Float32, Float16, Float32, BFloat16));
 }
 

@@ -15,6 +15,8 @@ constexpr double kMinSliceBucket = 8U << 10U;  // floats
 constexpr double kWantedStripes = 32;
 constexpr double kWindowShare = 0.25;  // Largest share of its buckets that an aggregator keeps.
 constexpr double kWindowRoundTrips = 4;
+constexpr double kHostBuckets = 16;
+constexpr double kMinHostBucketBytes = 2U << 20U;  // The pool shares no smaller buffer.
 
 // A machine that takes part in an exchange.
 struct Site {
@@ -144,6 +146,19 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   result.slicing.window =
       static_cast<std::uint32_t>(std::clamp<double>(std::ceil(window * stripes), 2, kMaxWindow));
   return result;
+}
+
+// A link passes only two handles of shared memory at once. It would copy a third bucket.
+std::optional<Spread> within_host(const PlannerInput& input, Encoding encoding) {
+  if (encoding.compression != Compression::Float32 ||
+      input.float32_bytes < kHostBuckets * kMinHostBucketBytes) {
+    return std::nullopt;
+  }
+  const double floats = input.float32_bytes / sizeof(float);
+  const double stripes =
+      std::max(kHostBuckets, std::ceil(2 * floats / protocol::kMaxHostBucketFloats));
+  return Spread{{.slices = {1}, .stripes = static_cast<std::uint32_t>(stripes), .window = 2},
+                {kCoordinator}};
 }
 
 }  // namespace paceline::lockstep

@@ -20,4 +20,8 @@ struct Spread {
 std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidate> workers,
                              Encoding encoding);
 
+// Slices a gradient whose workers are all on the coordinator's host. The coordinator gets a few
+// large buckets, which pass through shared memory. Returns null if they would be too small for it.
+std::optional<Spread> within_host(const PlannerInput& input, Encoding encoding);
+
 }  // namespace paceline::lockstep

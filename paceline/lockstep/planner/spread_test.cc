@@ -3,6 +3,7 @@
 #include <gmock/gmock.h>
 
 #include "paceline/lockstep/exchange/aggregator.h"
+#include "paceline/lockstep/exchange/exchange.h"
 
 namespace paceline::lockstep::spread_test {
 
@@ -48,6 +49,17 @@ TEST_F(Spreading, TheWindowIsAQuarterIfThatFitsAnAggregator) {
   EXPECT_EQ(chosen().slicing.window, chosen().slicing.stripes / 4);
   input.float32_bytes = 3e10;
   EXPECT_EQ(chosen().slicing.window, kMaxWindow);
+}
+
+TEST_F(Spreading, AHostHasFewBucketsThatFitALargeModel) {
+  for (const std::uint32_t rows : {2'500U, 500'000U}) {
+    const Tensor tensors[] = {{.name = "weights", .shape = {rows, 10'000}}};
+    input.float32_bytes = 4e4 * rows;
+    const Spread local = within_host(input, {}).value();
+    EXPECT_EQ(Layout(tensors).sliced(local.slicing).value().buckets(), rows > 2'500 ? 150U : 16U);
+  }
+  input.float32_bytes = 1e7;
+  EXPECT_FALSE(within_host(input, {}));
 }
 
 }  // namespace paceline::lockstep::spread_test

@@ -26,13 +26,15 @@ Action GradientStepper::begin_step() {
 }
 
 Gradient GradientStepper::new_gradient() const {
-  return Gradient(script_.vector, script_.precisions);
+  return Gradient(script_.vector, script_.precisions, script_.processor);
 }
 
-bool GradientStepper::lend(std::size_t offset, std::span<const float> tensor) {
-  const bool can_borrow = assign().encoding.compression == Compression::Float32;
-  if (can_borrow) gradient_.lend(offset, tensor);
-  return can_borrow;
+// The script compares its buffers with their mean in the vector. Beside a GradScaler it also looks
+// there for an overflow.
+void GradientStepper::load(std::span<const TensorView> tensors, float factor) {
+  const bool lends =
+      assign().encoding.compression == Compression::Float32 && !assign().overflow.has_scaler;
+  gradient_.load(tensors, factor, lends ? script_.layout.lossless() : script_.vector.size());
 }
 
 void GradientStepper::ready(std::size_t offset, double weight) {
@@ -41,29 +43,23 @@ void GradientStepper::ready(std::size_t offset, double weight) {
   mean_ = Gradient();
   if (!has_outcome()) {
     if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
-    measure(offset, weight);
+    sent_ = open_.encoder;
     send(offset, weight);
   }
   if (offset == 0) open_.waits_since = pass_began_ = out_.now();
 }
 
-// Adds the newly finished floats to the norm. That loads them into the CPU's cache just before
-// send() reads them.
-void GradientStepper::measure(std::size_t offset, double weight) {
-  const std::size_t end = script_.vector.size() - open_.measured;
-  if (weight > 0)
-    open_.squares += gradient_.squares(std::max(offset, script_.layout.lossless()), end);
-  open_.measured = offset == 0 ? 0 : script_.vector.size() - std::min(offset, end);
-  if (offset > 0) return;
-  const double norm = script_.norm_limit.ignore_expected_overflow(
-      std::sqrt(std::exchange(open_.squares, 0)), assign().overflow.is_allowed);
-  open_.encoder->head.norm = larger_norm(open_.encoder->head.norm, norm);
-}
-
 void GradientStepper::send(std::size_t offset, double weight) {
-  open_.encoder->head.forbids_abort = step_->forbids_abort;
-  open_.encoder->head.flags = open_.flags;
-  open_.encoder->ready(gradient_, offset, weight, out_);
+  protocol::Bucket& head = open_.encoder->head;
+  open_.squares += open_.encoder->pack(gradient_, offset, weight);
+  if (offset == 0) {
+    const double norm = script_.norm_limit.ignore_expected_overflow(
+        std::sqrt(std::exchange(open_.squares, 0)), assign().overflow.is_allowed);
+    head.norm = larger_norm(head.norm, norm);
+  }
+  head.forbids_abort = step_->forbids_abort;
+  head.flags = open_.flags;
+  open_.encoder->ready(out_);
 }
 
 bool GradientStepper::begin_collective() {
@@ -94,6 +90,26 @@ void GradientStepper::gathered() {
 bool GradientStepper::has_outcome() const {
   if (assign().replay && means_ >= assign().replay->exchanges) return true;
   return step_->is_failed || is_abandoned_ || exchange_->committed(means_) != nullptr;
+}
+
+std::size_t GradientStepper::arrived() {
+  const std::size_t size = script_.vector.size();
+  // The wait ends with the commit. If the script has read means beyond it, that was no training.
+  const RoundExchange::Committed* const committed = exchange_->committed(means_);
+  if (std::exchange(open_.is_reading, false) && committed != nullptr)
+    count_overhead(out_.now() - committed->arrived);
+  const std::uint32_t attempt = assign().route.attempt;
+  if (std::exchange(open_.attempt, attempt) != attempt && std::exchange(open_.arrived, 0) > 0)
+    return size;
+  if (!open_.encoder || has_outcome()) return size - open_.arrived;
+  exchange_->unpack_means(means_, gradient_);
+  const std::size_t offset = open_.encoder->arrived();
+  open_.is_reading = std::exchange(open_.arrived, size - offset) < size - offset;
+  return offset;
+}
+
+void GradientStepper::withdraw_mean() {
+  if (sent_) sent_->withdraw_mean(open_.has_begun() ? gradient_ : mean_);
 }
 
 Outcome GradientStepper::await_mean() {
@@ -148,6 +164,7 @@ bool GradientStepper::end_step(std::vector<float> sample) {
                       (assign().replay && means_ < assign().replay->exchanges) ||
                       exchange_->committed(means_) != nullptr;
   mean_ = Gradient();
+  sent_.reset();
   return Stepper::end_step(std::move(sample));
 }
 

@@ -23,15 +23,21 @@ class GradientStepper final : public Stepper {
 
   Action begin_step() override;
 
-  // After each backward pass the script calls set_flags(), then ready() as Encoder::ready() says,
+  // After each backward pass the script calls set_flags(), then ready() as Encoder::pack() says,
   // and then await_mean() until that does not say Wait.
   void ready(std::size_t offset, double weight);
-  // As in Gradient. Returns false if the script must copy the tensor into the vector.
-  bool lend(std::size_t offset, std::span<const float> tensor);
-  const Gradient& mean() const { return mean_; }
+  // Takes tensors in place of the vector's floats, before ready() names them (Gradient::load).
+  void load(std::span<const TensorView> tensors, float factor);
+  // The mean of the open exchange as far as it has arrived, or else that of the last one.
+  const Gradient& mean() const { return open_.has_begun() ? gradient_ : mean_; }
   void set_flags(const protocol::StepFlags& flags) { open_.flags = flags; }
   bool has_outcome() const;
   Outcome await_mean();  // Drivers call it through ScriptLoop.
+  // Before await_mean(), the script may read the mean from this offset on. A new attempt first
+  // raises the offset to the vector's end. It falls no further once there is an outcome.
+  std::size_t arrived();
+  // After await_mean(), it puts the gradient that this worker has sent in the place of mean().
+  void withdraw_mean();
   // Returns true if the script all-reduces this exchange itself, in ScriptState::group. In place of
   // ready(), it calls offer() when its gradient is complete, and gathered() when it has the sum.
   bool begin_collective();
@@ -48,8 +54,10 @@ class GradientStepper final : public Stepper {
   struct OpenExchange {
     std::shared_ptr<Encoder> encoder;
     protocol::StepFlags flags;
-    std::size_t measured = 0;  // Floats at the end of the vector that are in `squares`.
     double squares = 0;
+    std::size_t arrived = 0;    // Floats at the vector's end whose means the script may have read.
+    std::uint32_t attempt = 0;  // The attempt of those means.
+    bool is_reading = false;    // Whether the last call of arrived() had new means.
     std::optional<Time> waits_since;
     bool is_collective = false;
 
@@ -57,14 +65,14 @@ class GradientStepper final : public Stepper {
   };
 
   Gradient new_gradient() const;
-  void measure(std::size_t offset, double weight);
   void send(std::size_t offset, double weight);
   bool record_step(const Ranges& batch) override;
 
   const Time assigned_ = out_.now();
   OpenExchange open_;
-  Gradient gradient_;        // of the open exchange
-  Gradient mean_;            // of the last exchange, until the next one begins
+  std::shared_ptr<const Encoder> sent_;  // of the last ready()
+  Gradient gradient_;                    // of the open exchange
+  Gradient mean_;                        // of the last exchange, until the next one begins
   std::uint32_t means_ = 0;  // Means that the step has taken. It is the open exchange's index.
   Time pass_began_{};
 };

@@ -61,8 +61,10 @@ struct Assignment {
 // the vector and `precisions`. Between two steps the script's state is a replica, and `position`
 // describes it.
 struct ScriptState {
-  ScriptState(const protocol::Enroll& script, BufferPool& pool)
-      : global_batch(script.global_batch),
+  ScriptState(const protocol::Enroll& script, BufferPool& pool,
+              processing::Processor& kernels = processing::serial_processor())
+      : processor(kernels),
+        global_batch(script.global_batch),
         last_step(script.last_step),
         is_open_ended(script.epoch_steps == 0),
         has_short_steps(script.samples == 0 && script.epoch_steps > 1),
@@ -84,6 +86,7 @@ struct ScriptState {
     for (const protocol::Range& range : trained) add(position.trained, range);
   }
 
+  processing::Processor& processor;
   const std::uint64_t global_batch;
   const std::uint64_t last_step;  // As in protocol::Enroll.
   const bool is_open_ended;       // The script finds the end of an epoch only when it gets there.

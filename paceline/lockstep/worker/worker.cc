@@ -27,7 +27,8 @@ void Worker::begin_phase(protocol::Enroll next) {
   WorkerOptions options = phase_->options;
   const bool is_same_training = next.phase.training == options.script.phase.training;
   options.script = std::move(next);
-  std::unique_ptr<PhaseParts> parts(new PhaseParts{options, link_, phase_->pool});
+  std::unique_ptr<PhaseParts> parts(
+      new PhaseParts{options, link_, phase_->pool, phase_->processor});
   protocol::Position& position = parts->script.position = script().position;
   if (!is_same_training) {
     position = {.step = position.step, .is_exact = position.is_exact};

@@ -13,8 +13,9 @@ namespace paceline::lockstep {
 // Invariant: a broken link abandons all rounds, so no message is ever repeated.
 class Worker {
  public:
-  Worker(WorkerOptions options, BufferPool& pool)
-      : phase_(new PhaseParts{std::move(options), link_, pool}) {}
+  Worker(WorkerOptions options, BufferPool& pool,
+         processing::Processor& processor = processing::serial_processor())
+      : phase_(new PhaseParts{std::move(options), link_, pool, processor}) {}
 
   // SaveNow, and StopRequested::saves_cache, make it emit a Save of its replica between two steps.
   // TimerFired{TimerId::Wake} does nothing but fetch the queued outputs.
@@ -33,7 +34,8 @@ class Worker {
     const WorkerOptions options;
     WorkerLink& link;
     BufferPool& pool;
-    ScriptState script{options.script, pool};
+    processing::Processor& processor;
+    ScriptState script{options.script, pool, processor};
     Exchanger exchanger{options.script.tensors, link.out(), pool};
     RoundQueue rounds{script, exchanger, link.out(), options.keeps_origin};
     StateTransfer transfer{options.script, link.out(), pool};

@@ -12,7 +12,7 @@ from paceline import _compat, _compat_huggingface
 from paceline._base import transfers
 from paceline._data.generators import Generators, global_states
 from paceline._state import state
-from paceline._state.tensors import SMALL, bit_sums, has_values, sample_of
+from paceline._state.values import SMALL, bit_sums, has_values, sample_of
 
 _KNOWN_TRAINERS = ("transformers.", *(f"trl.trainer.{name}_trainer" for name in ("base", "sft", "dpo", "reward")))
 _KNOWN_HOOKS = ("torch.", "transformers.", "accelerate.", "peft.")

@@ -12,7 +12,8 @@ import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
-from paceline._state.tensors import has_values, parameters_of, sample_of
+from paceline._state.tensors import parameters_of
+from paceline._state.values import has_values, sample_of
 from paceline._step import resume
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument

@@ -12,7 +12,7 @@ import torch
 
 from paceline._agreement import frozen
 from paceline._agreement.facts import Fact
-from paceline._state.tensors import has_values
+from paceline._state.values import has_values
 
 
 def of_buffers(models: Sequence[torch.nn.Module]) -> list[Fact]:

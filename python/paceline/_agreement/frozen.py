@@ -16,7 +16,7 @@ import numpy
 import torch
 
 from paceline._agreement.facts import Fact
-from paceline._state.tensors import bit_sums
+from paceline._state.values import bit_sums
 
 _SUMS = 16  # Floats in a projection.
 # Shape of the values that one call adds up. A layer's columns do not line up with this width.
@@ -29,7 +29,7 @@ _LARGEST = 1e12  # Limit for values, which keeps their squares finite.
 
 
 def describe(tensors: Iterable[tuple[list[str], torch.Tensor]], label: str = "the frozen tensor") -> list[Fact]:
-    """Returns facts for the result of `FlatModel.frozen_tensors`.
+    """Returns facts for the result of `FrozenTensors.tensors`.
 
     It reads each tensor on its own device, about 1M values at a time.
     """

@@ -166,6 +166,17 @@ class DecisionsArrived(Exception):
     """
 
 
+class TensorViews(Protocol):
+    """A vector with a view for each tensor of a model. `FlatView` in `_state/flat_view.py` implements it."""
+
+    vector: torch.Tensor
+    views: list[torch.Tensor]
+
+    def load(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None: ...
+
+    def store(self, bucket: range, tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None: ...
+
+
 class Exchange(Protocol):
     """Averages one vector over the workers of a step."""
 
@@ -174,6 +185,10 @@ class Exchange(Protocol):
         """float32 [tensors + 1 + model]: a 1 for each tensor that has values, the loss, and then the layout of
         `FlatModel`.
         """
+
+    @property
+    def flat(self) -> TensorViews:
+        """Takes the model's part of the vector, and gives its mean."""
 
     def count_overhead(self, seconds: float) -> None:
         """Records time that the open step has spent on work that the script alone would not do, such as copies."""
@@ -201,21 +216,17 @@ class Exchange(Protocol):
         """
 
 
-class TensorViews(Protocol):
-    """A vector with a view for each tensor of a model. `FlatView` in `_state/tensors.py` implements it."""
+class RunExchange(Exchange, Protocol):
+    """An exchange over the run's own links."""
 
-    vector: torch.Tensor
-    offsets: list[int]
-    views: list[torch.Tensor]
+    def arrivals(self) -> Iterator[int]:
+        """Yields the offset from which `flat` has the mean, until `await_mean` would return at once.
 
-    def values(self, index: int) -> torch.Tensor:
-        """Returns one tensor's view. Unlike `views`, it first fetches a mean that is not in the vector yet."""
+        The run has not committed these means. The offset rises again if the run repeats the exchange.
+        """
 
-    def span(self, bucket: range) -> torch.Tensor: ...
-
-    def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None: ...
-
-    def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None: ...
+    def withdraw_mean(self) -> None:
+        """Puts the vector that this worker has sent in the place of the last mean."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -226,17 +237,15 @@ class Assignment:
     mode: Mode
     parts: Sequence[Part]
     is_extra: bool = False  # Whether it trains samples that a lost worker has left. The step count stays.
-    exchange: Exchange | None = None  # None unless the step averages gradients.
+    exchange: RunExchange | None = None  # None unless the step averages gradients.
     # Whether the others have made the step already. It has no parts then, and gets their means.
     is_replay: bool = False
     # Check of a gradient's norm. It says whether the script may apply the gradient.
     check_norm: Callable[[float], object] | None = None
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
-    # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the views that take the
-    # gradient.
-    collective: Callable[[], tuple[Exchange, TensorViews] | None] | None = None
-    flat: TensorViews | None = None  # Views of the exchange's vector that save copies, if the step allows them.
+    # Begins an all-reduce in place of `exchange`, if that is still possible.
+    collective: Callable[[], Exchange | None] | None = None
     # Whether the norm for `check_norm` is only compared with those of the other workers, after the step.
     is_compared: bool = False
     audit: Audit = Audit()

@@ -135,6 +135,8 @@ class Group:
         self.backend: Communicator | None = None
         self.calls: list[Work] = []  # All-reduces that have not ended.
         self.has_outcome: Callable[[], bool] = lambda: False
+        self.types: list[torch.dtype] = []  # Types in which the members send their gradients.
+        self.totals = 0.0, 0.0  # Sums of their weights in the last two exchanges.
         self._own, self._invitation = first, invitation
         self._host = _LOOPBACK if first.is_local else host
         self._on_store, self._on_formed, self._on_failed = on_store, on_formed, on_failed

@@ -11,7 +11,7 @@ import functools
 import itertools
 import json
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Any, Literal, cast
 
 import torch
@@ -19,41 +19,25 @@ from torch.utils.dlpack import to_dlpack
 
 from paceline._base import process, saving
 from paceline._base.arguments import MAX_COUNT
-from paceline._base.backend import (
-    Assignment,
-    DecisionsArrived,
-    Effect,
-    Enrollment,
-    Part,
-    Pause,
-    Reason,
-    ReducedFlags,
-    Rerouted,
-    Sketch,
-    StepFlags,
-)
+from paceline._base.backend import Assignment, DecisionsArrived, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
-from paceline._engines.collective import CollectiveExchange, TypedView
+from paceline._engines.collective import CollectiveExchange
 from paceline._engines.group import Group, Placement
-from paceline._engines.zero_copy import ZeroCopyView
+from paceline._engines.worker_exchange import WorkerExchange
 from paceline._state import state
 from paceline._state.base import MergeTask
 from paceline._state.replica import Replica, essential_bytes
-from paceline._worker import Action, BaseRole, LockstepWorker, MergeKind, Outcome, Position, Precision, StateBuffer
+from paceline._worker import Action, BaseRole, LockstepWorker, MergeKind, Position, StateBuffer
 
 _SNAPSHOTS = (Action.SNAPSHOT, Action.BRIEF_SNAPSHOT, Action.RESULT_SNAPSHOT)
 # Pauses in which the worker has a job besides training.
 _JOBS = {Action.AUDIT: Reason.AUDIT, Action.CALIBRATE: Reason.CALIBRATE}
 _REASONS = {Action.RETURN: Reason.COMPLETE, Action.BEHIND: Reason.BEHIND, Action.RESTORE: Reason.RESTORED}
-_PRECISIONS = {torch.float16: Precision.FLOAT16, torch.bfloat16: Precision.BFLOAT16, torch.float32: Precision.FLOAT32}
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.
-_WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
-# Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
-_POLL_SECONDS = 0.0003
 
 
 class LockstepBackend:
-    """Joins the run when it is made. It is a `ReplicaBackend` and its own `Exchange`.
+    """Joins the run when it is made. It is a `ReplicaBackend`.
 
     Raises
     ------
@@ -70,7 +54,13 @@ class LockstepBackend:
         self._group_id = 0
         self._group: Group | None = None
         self._collective: CollectiveExchange | None = None
-        self._worker = LockstepWorker.join(_describe(settings, enrollment, replica))
+        self._worker = worker = LockstepWorker.join(_describe(settings, enrollment, replica))
+        self.end_step, self.abort_step, self.mark_irreversible = (
+            worker.end_step,
+            worker.abort_step,
+            worker.forbid_abort,
+        )
+        self.send_sketch, self.send_calibrated, self.drain = worker.send_sketch, worker.send_calibrated, worker.drain
         process.at_exit(lambda _: self._worker.leave())  # Its thread must end even if `finish` is never called.
         self._adopt_phase(enrollment, replica)
 
@@ -83,15 +73,7 @@ class LockstepBackend:
         self._global_batch, self._replica = enrollment.global_batch, replica
         self._uses_vector = False
         self._is_scaled = _is_scaled(replica)
-        model = replica.model
-        self.vector = self._worker.vector()
-        self._flat = ZeroCopyView(self._worker, model, self.vector)
-        # The worker needs only the offsets at which the gradients' type changes.
-        header, previous = len(model.names) + 1, torch.float32
-        for offset, dtype in zip(model.offsets[model.buffer_count :], model.gradient_types(self._is_scaled)):
-            if dtype != previous:
-                self._worker.set_precision(header + offset, _PRECISIONS[dtype])
-            previous = dtype
+        self._exchange = WorkerExchange(self._worker, replica.model, self._is_scaled)
 
     # ---- one step, in the order of the calls ----
 
@@ -108,14 +90,13 @@ class LockstepBackend:
             position.mode,
             [part for begin, end in position.parts for part in self._by_step(begin, end)],
             position.is_extra,
-            exchange=self if position.mode == "synchronous" else None,
+            exchange=self._exchange if position.mode == "synchronous" else None,
             is_replay=position.is_replay,
             check_norm=self._worker.may_apply if position.checks_norm else None,
             rule=position.rule,
             has_scaler=position.has_scaler,
             collective=self._begin_collective if self._collective else None,
             audit=position.audit,
-            flat=None if position.has_scaler else self._flat,  # The search for an overflow reads the vector.
             is_compared=position.is_compared,
         )
 
@@ -134,7 +115,7 @@ class LockstepBackend:
         if self._uses_vector and not needs_vector:
             self._worker.discard_vector()
         self._uses_vector = needs_vector
-        self._flat.end_exchange()  # An exception may have ended the last backward pass.
+        self._exchange.flat.lent.clear()  # An exception may have ended the last backward pass.
 
     def _ask(self, question: Callable[[], Action]) -> Action:
         """Calls `question` until the session has something to do.
@@ -218,45 +199,6 @@ class LockstepBackend:
             first = step * self._global_batch
             yield Part(step, max(begin - first, 0), min(end - first, self._global_batch))
 
-    def set_flags(self, flags: StepFlags) -> None:
-        self._worker.set_flags(flags)
-
-    def ready(self, offset: int, weight: float) -> None:
-        self._worker.ready(offset, weight)
-
-    def await_mean(self) -> float | None:
-        return self.await_sum(None)
-
-    def await_sum(self, count_open: Callable[[], int] | None) -> float | None:
-        """Works like `await_mean`. With a collective, it also polls `count_open` until no all-reduce is open."""
-        open_calls = 1 if count_open else 0
-        while True:
-            timeout = min(open_calls * _POLL_SECONDS, _WAIT_SECONDS) if open_calls else _WAIT_SECONDS
-            outcome, weight = self._worker.await_mean(timeout)
-            if outcome is not Outcome.WAIT:
-                break
-            if count_open and open_calls:
-                open_calls = count_open()
-                if open_calls == 0:
-                    self._worker.gathered()
-            saving.publish_wait()
-        self._flat.end_exchange()
-        if outcome is Outcome.RESEND:
-            raise Rerouted
-        return weight if outcome is Outcome.MEAN else None
-
-    def reduced_flags(self) -> ReducedFlags:
-        return self._worker.reduced_flags()
-
-    def mark_irreversible(self) -> None:
-        self._worker.forbid_abort()
-
-    def end_step(self, sample: Sequence[float]) -> None:
-        self._worker.end_step(sample)
-
-    def abort_step(self) -> None:
-        self._worker.abort_step()
-
     # ---- collectives ----
 
     def _join_group(self, number: int) -> None:
@@ -286,7 +228,7 @@ class LockstepBackend:
         elif not self._collective:
             try:
                 self._collective = CollectiveExchange(
-                    self, self._group, self._replica.model, self._group.device, self._is_scaled
+                    self._exchange, self._group, self._replica.model, self._is_scaled
                 )
             except RuntimeError as error:  # The device has no room for the scratch copy.
                 self._group.fail(error)
@@ -296,15 +238,10 @@ class LockstepBackend:
             self._group.close()
         self._group_id, self._group, self._collective = 0, None, None
 
-    def _begin_collective(self) -> tuple[CollectiveExchange, TypedView] | None:
-        if self._collective and self._worker.begin_collective():
-            return self._collective, self._collective.flat
-        return None
+    def _begin_collective(self) -> CollectiveExchange | None:
+        return self._collective if self._collective and self._worker.begin_collective() else None
 
-    def offer(self, weight: float, norm: float) -> None:
-        self._worker.offer(weight, norm)
-
-    # ---- the other calls of a Backend and an Exchange ----
+    # ---- the other calls of a Backend ----
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         own = [part for part in after.parts if part.step == after.step]
@@ -313,12 +250,6 @@ class LockstepBackend:
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         self._worker.report(effect, kind, text, number)
-
-    def send_sketch(self, sketch: Sketch) -> None:
-        self._worker.send_sketch(sketch)
-
-    def send_calibrated(self, task: int, nanoseconds: int) -> None:
-        self._worker.send_calibrated(task, nanoseconds)
 
     def send_evaluation(self, message: object) -> None:
         self._worker.send_evaluation(self._pack(message))
@@ -343,9 +274,6 @@ class LockstepBackend:
         is_valid = self._replica.is_as_trained()
         self._pause(self._ask(lambda: self._worker.linger(is_valid)))
 
-    def drain(self) -> None:
-        self._worker.drain()
-
     def finish(self, is_valid: bool, has_failed: bool) -> None:
         self._leave_group()
         try:
@@ -360,12 +288,6 @@ class LockstepBackend:
         self.drain()  # The run fetches the replica first, if no other worker has it.
         self.finish(False, True)
 
-    def count_overhead(self, seconds: float) -> None:
-        self._worker.count_overhead(seconds)
-
-    def has_outcome(self) -> bool:
-        return self._worker.has_outcome()
-
 
 def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> str:
     """Returns the JSON that paceline/python_bridge/description.h explains."""
@@ -377,7 +299,7 @@ def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> s
         | dataclasses.asdict(enrollment)
         | {
             "tensors": model.describe(),
-            "untrained": model.frozen_hash(),
+            "untrained": model.frozen.hash(),
             "scales_loss": bool(replica.scalers),
             "placement": Placement.of(model.devices())._asdict(),
             "phase": enrollment.phase._asdict(),

@@ -68,7 +68,7 @@ def join(
     vectors, scalars = servers.export_state()
     description = dataclasses.asdict(settings) | {
         "tensors": servers.describe(),
-        "untrained": model.frozen_hash(),
+        "untrained": model.frozen.hash(),
         "epoch_positions": positions * (enrollment.epoch_steps or _ENDLESS_EPOCH // positions),
         "last_step": limit,  # All workers meet there, even if the schedule turns out to count epochs.
         "data_set": enrollment.data_set,

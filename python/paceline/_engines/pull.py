@@ -10,7 +10,9 @@ from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._state.tensors import Chunk, FlatModel, bits_of, chunks_of, transfer_dtype
+from paceline._state.chunks import Chunk, chunks_of, transfer_dtype
+from paceline._state.tensors import FlatModel
+from paceline._state.values import bits_of
 from paceline._worker import HostTensors
 
 

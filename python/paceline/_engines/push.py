@@ -15,8 +15,8 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._engines.clipping import Clipping, values_of
 from paceline._engines.tables import Table
+from paceline._state.chunks import chunks_of, transfer_dtype
 from paceline._state.replica import Replica
-from paceline._state.tensors import chunks_of, transfer_dtype
 from paceline._worker import HostTensors, PolicyWorker
 
 _Tensors = dict[int, torch.Tensor | None]  # By their ascending indices. None stands for zeros.

@@ -10,7 +10,8 @@ from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat
-from paceline._state.tensors import FlatModel, bits_of, is_sparse_embedding, parameters_of
+from paceline._state.tensors import FlatModel, is_sparse_embedding, parameters_of
+from paceline._state.values import bits_of
 from paceline._worker import PolicyWorker
 
 _CHUNK = 1 << 20  # Maximum number of floats in one copy.

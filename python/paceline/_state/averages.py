@@ -17,7 +17,7 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._state import instances, state
 from paceline._state.backlog import Backlog, BacklogState
-from paceline._state.tensors import sample_of, tensors_in
+from paceline._state.values import sample_of, tensors_in
 
 _COMPARED = 32  # Values of a tensor that stand for it.
 _WATCHED = 4  # Tensors of each registered average.

@@ -19,7 +19,8 @@ from torch import Tensor
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state import sparse, state
-from paceline._state.tensors import Chunk, FlatModel, chunks_of
+from paceline._state.chunks import Chunk, chunks_of
+from paceline._state.tensors import FlatModel
 from paceline.errors import Corruption, InvalidArgument
 
 # The weights that compete for a byte lie in one segment. With a prime number of tiles, they are in no common column of

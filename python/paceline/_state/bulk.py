@@ -8,26 +8,17 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import operator
-from collections.abc import Hashable, Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
 
 import torch
-
-from paceline import _compat
-
-
-def positions_by(keys: Iterable[Hashable]) -> list[list[int]]:
-    """Groups the positions of equal keys. For example, "aba" gives [[0, 2], [1]]."""
-    groups = collections.defaultdict(list)
-    for position, key in enumerate(keys):
-        groups[key].append(position)
-    return list(groups.values())
 
 
 def stackable(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
     """Groups the positions of tensors with the same shape, dtype and device."""
-    return positions_by(map(operator.attrgetter("shape", "dtype", "device"), tensors))
+    groups = collections.defaultdict(list)
+    for position, tensor in enumerate(tensors):
+        groups[tensor.shape, tensor.dtype, tensor.is_cpu or tensor.device].append(position)
+    return list(groups.values())
 
 
 def try_stack(tensors: list[torch.Tensor]) -> torch.Tensor | None:
@@ -56,32 +47,3 @@ class Snapshot:
         """Returns the copies in the order of the tensors."""
         found = {position: copy for positions, copies in self._groups for position, copy in zip(positions, copies)}
         return [found[position] for position in range(len(found))]
-
-
-class ViewCopier:
-    """Copies between fixed views of one vector and the tensors at some positions of a list. Gradient mode must be off.
-
-    Each list must have the devices of `like`. On an accelerator, it must also have the same dtypes.
-    """
-
-    def __init__(self, views: Mapping[int, torch.Tensor], like: Sequence[torch.Tensor | None]) -> None:
-        # One tensor in channels_last would make CUDA launch a kernel for each tensor of its list.
-        self._groups: dict[Hashable, tuple[list[int], list[torch.Tensor]]] = {}
-        for position, view in views.items():
-            tensor = like[position]
-            assert tensor is not None
-            positions, own = self._groups.setdefault((tensor.dtype, tensor.device, tensor.is_contiguous()), ([], []))
-            positions.append(position)
-            own.append(view)
-
-    def load(self, tensors: Sequence[torch.Tensor | None]) -> None:
-        for positions, views in self._groups.values():
-            _compat.copy_alike(views, self._select(tensors, positions))
-
-    def store(self, tensors: Sequence[torch.Tensor | None]) -> None:
-        for positions, views in self._groups.values():
-            _compat.copy_alike(self._select(tensors, positions), views)
-
-    @staticmethod
-    def _select(tensors: Sequence[Any], positions: list[int]) -> list[torch.Tensor]:
-        return list(tensors) if len(positions) == len(tensors) else [tensors[position] for position in positions]

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import collections
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import SupportsFloat
 
 import torch
 
 from paceline import _compat
 from paceline._base import transfers
+from paceline._base.backend import Assignment
 from paceline._state.bulk import stackable, try_stack
-from paceline._state.tensors import SMALL
+from paceline._state.tensors import FlatModel
+from paceline._state.values import SMALL
 
 _BLOCKS = 16
+_HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of valid gradients overflow.
 _STACK = 1 << 20  # Maximum number of values in one stack.
 
 
@@ -67,6 +71,52 @@ class GradientSampler:
             else:  # Only the norm stays, so the stacks do not add up to a copy of the gradients.
                 sample.append(_norm_of(sample_rows(stack, step, row_dim=1)))
         return sample
+
+
+class NormCheck:
+    """Sends the norm of a step's gradients to the run, whose guard refuses corrupt ones."""
+
+    def __init__(self, model: FlatModel) -> None:
+        self._model, self._sampler = model, GradientSampler(model.parameters)
+        self.begin(None, None)
+
+    def begin(self, check: Callable[[float], object] | None, assignment: Assignment | None) -> None:
+        self._check, self._is_compared = check, bool(assignment and assignment.is_compared)
+        # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local
+        # damage.
+        is_sampled = assignment and (assignment.is_compared or assignment.mode in ("local", "pushed"))
+        self._step = assignment.step if assignment and is_sampled else None
+        self._checked_writes: int | None = None  # Count of writes when the gradients passed the check.
+        self._compared: list[Norm] = []  # Norms that the run gets at the end of the window.
+
+    def passes(self, fetch_scale: Callable[[], SupportsFloat] | None) -> bool:
+        """`fetch_scale` gives the loss scale of gradients that still have it. Corrupt gradients become zeros."""
+        by_parameter = self._model.gradients() if self._check else []
+        gradients = [gradient for gradient in by_parameter if gradient is not None]
+        writes = _compat.count_writes(gradients) + sum(map(id, gradients))
+        if not self._check or not gradients or (writes == self._checked_writes and not fetch_scale):
+            return True
+        self._checked_writes = writes
+        sample = Norm(self._sampler.sample(by_parameter, self._step))
+        if self._is_compared:
+            self._compared.append(sample)
+            return True
+        fetched_scale = fetch_scale() if fetch_scale else 1.0
+        norm, scale = float(sample), float(fetched_scale)
+        if math.isinf(norm) and scale > _HUGE_SCALE:
+            norm = scale * math.hypot(*(Norm([sample_rows(gradient, self._step) / scale]) for gradient in gradients))
+        if self._check(norm / scale if scale else math.inf):
+            return True
+        # The script may accumulate on top of them, and the replica may go to other workers.
+        for gradient in gradients:
+            gradient.detach().zero_()
+        self._model.reset_broken_statistics()
+        return False
+
+    def report(self) -> None:
+        """Sends the compared norms. Reading them waits for the device, which is busy with the update by now."""
+        while self._check and self._compared:
+            self._check(float(self._compared.pop()))
 
 
 def _norm_of(tensor: torch.Tensor) -> torch.Tensor:

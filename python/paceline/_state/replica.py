@@ -19,10 +19,11 @@ from paceline._data.stream import Stream
 from paceline._state import instances, migrations, state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
+from paceline._state.chunks import chunks_of
 from paceline._state.edits import Edits
 from paceline._state.schedule_end import ScheduleEnd
 from paceline._state.schedules import Schedule
-from paceline._state.tensors import FlatModel, chunks_of
+from paceline._state.tensors import FlatModel
 from paceline._worker import BaseRole as BaseRole
 from paceline.errors import InvalidArgument
 

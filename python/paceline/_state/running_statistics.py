@@ -7,7 +7,8 @@ from typing import Any
 import torch
 
 from paceline import _compat
-from paceline._state.tensors import FlatModel, has_values
+from paceline._state.tensors import FlatModel
+from paceline._state.values import has_values
 
 
 class RunningStatistics:

@@ -10,7 +10,8 @@ from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
 from paceline import _compat
-from paceline._state.tensors import FlatModel, checksums, tensors_in
+from paceline._state.tensors import FlatModel
+from paceline._state.values import checksums, tensors_in
 
 _CASTS = (torch.Tensor.to, torch.Tensor.type_as)  # Their second tensor gives only a type and a device.
 

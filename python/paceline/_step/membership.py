@@ -129,7 +129,7 @@ class Membership:
         # Nobody knows how the settings of parameters that the script has added later follow from the first ones.
         is_fixed = setup.phase.growth or _accepts_other_settings(setup)
         stated = [dataclasses.asdict(fact) | ({"is_editable": False} if is_fixed else {}) for fact in self._facts]
-        stated += map(dataclasses.asdict, frozen.describe(replica.model.frozen_tensors()))
+        stated += map(dataclasses.asdict, frozen.describe(replica.model.frozen.tensors()))
         profile = {"machine": environment.machine_name(), "facts": stated, "accepted": setup.settings.accepted_topics}
         enrollment = setup.enrollment(profile, replica)
         if self._enrolled:

@@ -289,7 +289,7 @@ class Step:
 
     def _check_sparse_rows(self, optimizer: Optimizer) -> None:
         """SGD and Adagrad treat a missing row like a row of zeros."""
-        lacking = self._gradients.lacking_rows
+        lacking = self._gradients.exchange.lacking_rows
         if not lacking or isinstance(optimizer, (torch.optim.SGD, torch.optim.Adagrad)):
             return
         if not lacking.isdisjoint(parameters_of(optimizer)):
@@ -370,7 +370,7 @@ class Step:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
-        gradients.report_norms()
+        gradients.norms.report()
         self.has_skipped = gradients.skip_tracker is not None and self._skip_tracker.has_skipped(
             gradients.backward_passes
         )

@@ -10,7 +10,8 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline._base import advice
-from paceline._state.tensors import checksums, parameters_of
+from paceline._state.tensors import parameters_of
+from paceline._state.values import checksums
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher

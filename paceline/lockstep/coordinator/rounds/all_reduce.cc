@@ -41,6 +41,14 @@ double AllReduce::regroup_seconds(const Round& round) const {
   return uses_group ? groups_.forming_seconds().value_or(0) : 0;
 }
 
+std::optional<Spread> AllReduce::slices_for(std::span<const Candidate> workers) const {
+  const Plan& plan = job_.plan;
+  const auto is_remote = [&](const auto& share) { return run_.roster.is_remote(share.first); };
+  if (plan.mode == protocol::Mode::Synchronous && std::ranges::none_of(plan.shares, is_remote))
+    return within_host(job_.planner_input, plan.encoding);
+  return workers.size() > 1 ? spread(job_.planner_input, workers, plan.encoding) : std::nullopt;
+}
+
 // Each round may have other aggregators.
 void AllReduce::route(Round& round, std::span<const Candidate> workers, bool needs_means) {
   const Plan& plan = job_.plan;
@@ -56,9 +64,7 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
     round.assign.route.group = group;
     round.timeout = aggregators_.timeout(seconds);
     if (!groups_.is_proven()) round.timeout += Groups::kMaxForming;
-  } else if (const auto slices = workers.size() > 1
-                                     ? spread(job_.planner_input, workers, plan.encoding)
-                                     : std::nullopt) {
+  } else if (const auto slices = slices_for(workers)) {
     round.assign.slicing = slices->slicing;
     round.assign.route.owners = slices->owners;
     round.timeout = aggregators_.timeout(slices->seconds);

@@ -58,6 +58,7 @@ class AllReduce {
 
  private:
   bool waits_for_group(double own_seconds) const;
+  std::optional<Spread> slices_for(std::span<const Candidate> workers) const;
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);
 
@@ -65,7 +66,7 @@ class AllReduce {
   const Job& job_;
   OpenRounds& open_;
   Layout layout_{job_.script.tensors};
-  Averager averager_{run_.out, run_.pool};
+  Averager averager_{run_.out, run_.pool, run_.processor};
   Aggregators aggregators_{run_.out};
   Groups groups_{run_};
 };

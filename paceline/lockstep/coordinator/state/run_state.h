@@ -13,6 +13,7 @@
 #include "paceline/lockstep/coordinator/state/metrics.h"
 #include "paceline/lockstep/coordinator/state/progress.h"
 #include "paceline/lockstep/coordinator/state/step_times.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::lockstep {
 
@@ -51,7 +52,9 @@ UserChoices choices_of(const Options& options, const protocol::Enroll& script = 
 // outputs. Eight types apply the results, and README.md says which of them changes what. If any
 // part could change the run, a reader would have to know all parts to predict one of them.
 struct RunState {
-  RunState(Options given, BufferPool& buffers) : options(std::move(given)), pool(buffers) {}
+  RunState(Options given, BufferPool& buffers,
+           processing::Processor& kernels = processing::serial_processor())
+      : options(std::move(given)), pool(buffers), processor(kernels) {}
   RunState(const RunState&) = delete;  // Its parts refer to each other.
 
   void move_to(const protocol::Position& position);  // The run has this replica now.
@@ -61,6 +64,7 @@ struct RunState {
 
   Options options;
   BufferPool& pool;
+  processing::Processor& processor;
   mutable core::Outbox out;
   mutable Metrics metrics{options.history, out};
   const core::RunStats& stats = metrics.stats();

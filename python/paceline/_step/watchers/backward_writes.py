@@ -15,7 +15,8 @@ import torch
 
 from paceline import _compat, _patches
 from paceline._data.division import Iteration
-from paceline._state.tensors import FlatModel, checksums
+from paceline._state.tensors import FlatModel
+from paceline._state.values import checksums
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 from paceline.errors import InvalidArgument

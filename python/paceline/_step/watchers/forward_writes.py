@@ -16,7 +16,8 @@ from paceline import _compat
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect, report_unchecked
 from paceline._data.division import Iteration
-from paceline._state.tensors import FlatModel, checksums
+from paceline._state.tensors import FlatModel
+from paceline._state.values import checksums
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher

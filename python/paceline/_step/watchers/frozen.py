@@ -17,7 +17,7 @@ class FrozenWatch(Watcher):
 
     def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
         self._setup, self._backend, self._model = setup, backend, model
-        self._sums = model.frozen_buffer_sums()
+        self._sums = model.frozen.buffer_sums()
         self._windows = 0
 
     def end_window(self, step: Step) -> None:
@@ -29,7 +29,7 @@ class FrozenWatch(Watcher):
         self._check()
 
     def _check(self) -> None:
-        before, self._sums = self._sums, self._model.frozen_buffer_sums()
+        before, self._sums = self._sums, self._model.frozen.buffer_sums()
         if changed := [name for name in before if self._sums.get(name) != before[name]]:
             text = (
                 f"the buffer {changed[0]} of a quantized layer has changed. "

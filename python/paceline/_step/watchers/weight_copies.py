@@ -13,7 +13,8 @@ import torch
 
 from paceline._base.backend import Backend, Effect
 from paceline._state.replica import Replica, is_known_optimizer
-from paceline._state.tensors import FlatModel, sample_of, tensors_in
+from paceline._state.tensors import FlatModel
+from paceline._state.values import sample_of, tensors_in
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher

@@ -12,9 +12,9 @@ import torch
 _MARK = 2.0**-100  # Times a worker's share, it is still a normal float32 or bfloat16.
 
 
-def to_marked_dense(gradient: torch.Tensor | None, scale: float) -> torch.Tensor | None:
+def to_marked_dense(gradient: torch.Tensor, scale: float) -> torch.Tensor:
     """Returns a dense gradient as it is. The exchange divides the result by the loss scale `scale`."""
-    if gradient is None or not gradient.is_sparse:
+    if not gradient.is_sparse:
         return gradient
     dense = gradient.to_dense()
     dense[_rows_of(gradient)] += _MARK * scale
