@@ -75,7 +75,7 @@ class CollectiveExchange:
         self._reset()
 
     def _add_part(self, model: FlatModel, header: int, types: list[torch.dtype], dtype: torch.dtype) -> FlatView:
-        """Makes the vector of one type. A segment has the offset at which it is ready, its values and gradients."""
+        """Makes the vector of one type. A segment has the offset of its gradients, its values and its gradients."""
         shapes = [shape if own == dtype else torch.Size([0]) for shape, own in zip(model.shapes, types)]
         start = header if dtype == torch.float32 else 0
         vector = torch.empty(start + sum(shape.numel() for shape in shapes), dtype=dtype, device=self._group.device)
@@ -83,8 +83,8 @@ class CollectiveExchange:
         first, size = start + part.offsets[model.buffer_count], min(_MAX_SEGMENT, max(_MIN_SEGMENT, model.size // 8))
         for end in range(len(vector), 0, -size):
             begin = max(0, end - size)
-            offset = header + model.offsets[bisect.bisect_right(part.offsets, begin - start) - 1]
-            self._segments.append((0 if begin < first else offset, vector[begin:end], vector[max(begin, first) : end]))
+            offset = header + model.offsets[bisect.bisect_right(part.offsets, max(begin, first) - start) - 1]
+            self._segments.append((offset, vector[begin:end], vector[max(begin, first) : end]))
         return part
 
     def ready(self, offset: int, weight: float) -> None:
@@ -93,12 +93,12 @@ class CollectiveExchange:
             _, segment, gradients = self._unsent.pop()
             if weight:
                 self._norms.append(Norm([gradients]))
-            self._queued.append(segment)
+            (self._queued if len(segment) == len(gradients) else self._head).append(segment)
             self._advance()
         if offset == 0:
+            self._queued += self._head
             self._engine.offer(weight, math.hypot(*map(float, self._norms)))
-        else:
-            self._advance()
+        self._advance()
 
     def await_mean(self) -> float | None:
         try:
@@ -120,6 +120,7 @@ class CollectiveExchange:
         self._unsent = list(self._segments)
         self._norms: list[Norm] = []
         self._queued: list[torch.Tensor] = []  # Segments that wait for the group to form, or for the total.
+        self._head: list[torch.Tensor] = []  # Segments that wait for the header and the buffers.
         self._sums: torch.Tensor | None = None  # Of the workers' weights, of their checksums, and of ones.
         self._total: float | None = None  # Sum of the weights that the shares assume.
 
