@@ -85,6 +85,14 @@ std::string Checkpoint::position_text() const {
   return cat("step ", in_units(samples + samples_skipped));
 }
 
+// The model and Adam's two moments go to a cloud disk of 125 MB/s. The limit bounds what a wrong
+// estimate puts at risk.
+Duration estimated_write_time(std::uint64_t model_bytes) {
+  constexpr Duration kWriteOfAByte = std::chrono::nanoseconds(24);
+  constexpr Duration kMaxEstimate = std::chrono::seconds(15);
+  return std::min(kWriteOfAByte * static_cast<std::int64_t>(model_bytes), kMaxEstimate);
+}
+
 Status check_finite(std::span<const Tensor> tensors, std::uint64_t begin,
                     std::span<const float> values, Version version) {
   const auto is_allowed = [](float value) { return value < HUGE_VALF; };

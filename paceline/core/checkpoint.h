@@ -11,6 +11,7 @@
 #include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
+#include "paceline/base/time.h"
 #include "paceline/core/batch_split.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/core/saved_progress.h"
@@ -76,6 +77,9 @@ struct Checkpoint {
     return {samples, samples_skipped, settled, policy_state};
   }
 };
+
+// Returns the cost of a checkpoint, until a run has measured one.
+Duration estimated_write_time(std::uint64_t model_bytes);
 
 // Checks that a run with this model and training set can go on from the checkpoint. The error names
 // the difference.

@@ -67,8 +67,8 @@ struct Resumed {
   Duration freeze{};
 };
 
-enum class TimerId : std::uint8_t { Tick, StepFloor, Wake };
-inline constexpr std::size_t kTimers = 3;
+enum class TimerId : std::uint8_t { Tick, StepFloor, Wake, Update };
+inline constexpr std::size_t kTimers = 4;
 struct TimerFired {
   TimerId id;
 };
@@ -118,9 +118,10 @@ struct Measured {
 
 // The coordinator gets this answer to a Save during training.
 struct Saved {
-  std::string problem;      // Why the checkpoint was not written, or empty.
-  std::string sha256 = {};  // Hash of the parameters, after the last Save of a replica.
-  bool is_best = false;     // It answers Save::When::Best.
+  std::string problem;        // Why the checkpoint was not written, or empty.
+  std::string sha256 = {};    // Hash of the parameters, after the last Save of a replica.
+  bool is_best = false;       // It answers Save::When::Best.
+  bool has_diverged = false;  // The weights have failed Save::needs_check.
 };
 
 // Asks the coordinator for a checkpoint now, because somebody waits for one.
@@ -270,6 +271,9 @@ struct Save {
   enum class When : std::uint8_t { Running, Stopped, Complete, Best };
   When when = When::Running;
   Checkpoint checkpoint;
+  // The writer first calls check_finite(), and writes nothing if that fails. So the role's thread
+  // makes no pass over the weights.
+  bool needs_check = false;
 
   bool is_last() const { return when == When::Stopped || when == When::Complete; }
 };

@@ -60,11 +60,14 @@ double quantization_copies(const HostLoad& load) {
 }
 
 // A worker that computes ahead has predicted weights, their start, an earlier pull and two means.
-// Under Adam it has both moments too. Workers on the host of the only server wait instead.
-double lookahead_copies(const HostLoad& load) {
-  const bool may_compute_ahead =
-      !load.is_lockstep && load.is_asynchronous && load.server_share < 1 && load.table_floats == 0;
-  return may_compute_ahead ? load.workers * (load.server_vectors < 2 ? 20.0 : 28.0) : 0;
+// Under Adam it has both moments too.
+std::uint64_t lookahead_bytes(const HostLoad& load) {
+  return load.parameters * load.workers * (load.server_vectors < 2 ? 20 : 28);
+}
+
+// The workers have allocated their weights already.
+std::uint64_t further_bytes(const HostLoad& load) {
+  return memory_need(load).peak - load.workers * load.own.weights;
 }
 
 std::string way_out(const HostLoad& load) {
@@ -80,7 +83,7 @@ std::string way_out(const HostLoad& load) {
 
 MemoryNeed memory_need(const HostLoad& load) {
   Copies copies = load.is_lockstep ? lockstep_copies(load) : policy_copies(load);
-  copies.peak += quantization_copies(load) + lookahead_copies(load);
+  copies.peak += quantization_copies(load);
   const auto bytes = [&](double Copies::*each) {
     const auto dense_floats = static_cast<double>(load.parameters - load.table_floats);
     const auto table_floats = static_cast<double>(load.table_floats);
@@ -108,10 +111,14 @@ Result<std::string> judge_memory(const HostLoad& load, const MemoryRoom& room) {
                     ", of which ", text(room.free), " are free"),
                 way_out(load));
   }
-  const std::uint64_t more = need.peak - load.workers * load.own.weights;
+  const std::uint64_t more = further_bytes(load);
   if (room.free == 0 || more <= room.free) return std::string();
   return cat("this machine may run out of memory. It needs about ", text(more), " more for ", who,
              ", and ", text(room.free), " are free. Close other programs, ", way_out(load));
+}
+
+bool has_room_for_lookahead(const HostLoad& load, const MemoryRoom& room) {
+  return room.free == 0 || further_bytes(load) + lookahead_bytes(load) <= room.free;
 }
 
 }  // namespace paceline::core

@@ -49,4 +49,7 @@ struct MemoryRoom {
 // Returns an error if the run cannot fit, a warning if it may not, and otherwise an empty text.
 Result<std::string> judge_memory(const HostLoad& load, const MemoryRoom& room);
 
+// Workers compute ahead only if their predictions fit beside the peak, which leaves them out.
+bool has_room_for_lookahead(const HostLoad& load, const MemoryRoom& room);
+
 }  // namespace paceline::core

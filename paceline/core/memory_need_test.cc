@@ -68,4 +68,18 @@ TEST(MemoryNeed, OnlyTheHostsOfTheServersShareThem) {
 }
 
 }  // namespace
+TEST(MemoryNeed, WorkersComputeAheadOnlyIfThatFitsBesideThePeak) {
+  const HostLoad load{.is_lockstep = false,
+                      .parameters = 100'000'000,
+                      .workers = 2,
+                      .all_workers = 2,
+                      .server_vectors = 2,
+                      .is_asynchronous = true};
+  const std::uint64_t both = memory_need(load).peak + 5'600'000'000;
+  EXPECT_TRUE(has_room_for_lookahead(load, {both, both}));
+  EXPECT_FALSE(has_room_for_lookahead(load, {both - 1, both}));
+  EXPECT_EQ(judge_memory(load, {both - 1, both}), "") << "the workers wait instead";
+  EXPECT_TRUE(has_room_for_lookahead(load, {})) << "the room is unknown";
+}
+
 }  // namespace paceline::core::memory_need_test

@@ -185,7 +185,7 @@ struct PushStats {
   std::uint64_t repeated = 0;
   std::uint64_t failed = 0;     // Pushes without a gradient, or with one that was not finite.
   std::uint64_t cancelled = 0;  // Releases whose pushes the run no longer waits for.
-  std::uint64_t barriers = 0;   // Updates with more than one push.
+  std::uint64_t barriers = 0;   // Decisions of the policy that apply more than one push.
   std::map<std::uint64_t, std::uint64_t> staleness = {};  // versions -> pushes
   // Largest lead of a worker over the slowest one right after a push, in steps.
   std::uint64_t clock_gap_max = 0;

@@ -265,6 +265,7 @@ struct Join {
   std::uint64_t reached = 0;  // End of the last samples that this process has begun to compute.
   // A hash of its own initial parameters, or empty. If the run begins with those, it pulls none.
   std::string fingerprint = {};
+  bool is_short_of_memory = false;  // Its host has no room for the vectors of a Lookahead.
   bool operator==(const Join&) const = default;
 };
 
@@ -481,6 +482,7 @@ struct Held {
   Reduction reduction = {};
   Arrival arrival = {};
   bool begins_next = false;
+  std::uint64_t update_nanoseconds = 0;  // Usual duration of the server's updates, or 0 if unknown.
   bool operator==(const Held&) const = default;
 };
 
@@ -507,7 +509,8 @@ struct Update {
   std::vector<std::uint64_t> weights = {};  // [pushes] Empty if the servers decode a code.
   float max_norm = 0;                       // With the next one, the limits of Reduction.
   float max_value = 0;
-  std::optional<double> norm = {};  // Norm of the mean over all shards, if `max_norm` needs it.
+  // Norm of the mean over all shards, if `max_norm` needs it. Merged pushes have an upper bound.
+  std::optional<double> norm = {};
   // When this number changes, the server copies the weights that it has before the update. With 0
   // it needs no copy.
   Version calm = 0;
@@ -528,6 +531,7 @@ struct Decide {
   RunProgress progress;    // The progress after the decision.
   // After this decision the server forgets all pushes and grants, and decodes with this code.
   std::optional<Coding> recode = {};
+  bool is_barrier = false;  // The policy has made the workers of these pushes wait for each other.
   bool operator==(const Decide&) const = default;
 };
 // A server cannot carry out a decision while an update lacks its norm. It answers with its shard's

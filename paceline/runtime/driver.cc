@@ -239,16 +239,17 @@ void Driver::carry_out(core::Save&& save) {
     const bool is_last = what.is_last();
     const bool needs_hash = is_last && lockstep::holds_replica(what.checkpoint);
     const std::string sha256 = needs_hash ? sha256_of(what.checkpoint) : "";
-    Status saved;
+    Status saved = what.needs_check ? core::check_finite(what.checkpoint) : Status{};
+    const bool has_diverged = !saved;
     try {
-      saved = effects_.save(what);
+      if (saved) saved = effects_.save(what);
     } catch (const std::bad_alloc&) {
       saved = fail(Code::Refused, "the machine has no memory left to write the model");
     }
-    (void)loop_.post([this, saved, is_last, is_best, sha256] {
+    (void)loop_.post([this, saved, is_last, is_best, has_diverged, sha256] {
       --saving_;
       if (is_last) saved_ = saved;
-      feed(core::Saved{saved ? "" : to_string(saved.error()), sha256, is_best});
+      feed(core::Saved{saved ? "" : to_string(saved.error()), sha256, is_best, has_diverged});
       stop_if_saved();
     });
   });

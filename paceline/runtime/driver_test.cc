@@ -629,5 +629,26 @@ TEST(Driver, TheProcessEndsOnceTheModelIsSaved) {
   }
 }
 
+TEST(Driver, ADivergedCheckpointIsNotWritten) {
+  net::Pool pool;
+  net::EventLoop loop;
+  Driver driver(loop, {.self = kCoordinator, .job = "job", .secret = {}}, pool,
+                {.log = [](const core::Log&) {},
+                 .save = [](const core::Save&) -> Status {
+                   ADD_FAILURE() << "it is written";
+                   return {};
+                 }});
+  const MutablePayload weights = pool.take(sizeof(float));
+  floats(weights)[0] = HUGE_VALF;
+  const core::Stop stop = driver.run([&](Time, const core::Input& input) -> core::Outputs {
+    if (const auto* saved = std::get_if<core::Saved>(&input))
+      return {core::Stop{saved->has_diverged ? ExitCode::Failed : ExitCode::Ok, saved->problem}};
+    return {core::Save{.checkpoint = {.shards = {{1, weights}}, .tensors = {{"w", {1}}}},
+                       .needs_check = true}};
+  });
+  EXPECT_EQ(stop.exit_code, ExitCode::Failed);
+  EXPECT_THAT(stop.why, HasSubstr("'w' is NaN or infinite"));
+}
+
 }  // namespace driver_test
 }  // namespace paceline::runtime

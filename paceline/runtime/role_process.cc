@@ -360,7 +360,8 @@ parameter_server::OwnWeights own_weights_of(RunProcess& process,
 Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
                  const EmbeddedWorker* embedded = nullptr) {
   const parameter_server::TrainerInfo& info = trainer.info();
-  if (const Status fits = process.check_memory(load_of(info, process.config())); !fits) {
+  const core::HostLoad load = load_of(info, process.config());
+  if (const Status fits = process.check_memory(load); !fits) {
     if (embedded != nullptr) embedded->on_end({ExitCode::Refused, to_string(fits.error())});
     return fail(fits.error());
   }
@@ -385,6 +386,7 @@ Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
        .own_weights = own_weights_of(process, info),
        .early_servers = process.job().has_servers ? 0 : process.config().cluster.servers,
        .caches_model = !repeats_exactly,
+       .is_short_of_memory = !process.has_room_for_lookahead(load),
        .codes = &parameter_server::coded::library(),
        .step_floor = store::step_floor(process.config(), {process.job().local}),
        .processor = &process.processor()},

@@ -188,14 +188,23 @@ HostNames RunProcess::names() {
   return names_.value_or(job_.names);
 }
 
-Status RunProcess::check_memory(core::HostLoad load) {
+core::HostLoad RunProcess::with_counts(core::HostLoad load) const {
   load.workers = job_.workers;
   load.hosts = std::max({job_.hosts, config_.cluster.min_machines, 1U});
   load.all_workers = std::max({job_.all_workers, load.workers, config_.cluster.min_machines});
   const std::uint32_t holders = std::min(config_.cluster.server_hosts, load.hosts);
   load.server_share = job_.has_servers ? 1.0 / holders : 0;
+  return load;
+}
+
+bool RunProcess::has_room_for_lookahead(const core::HostLoad& load) const {
   const auto [free, total] = os::memory();
-  const Result<std::string> warning = core::judge_memory(load, {free, total});
+  return core::has_room_for_lookahead(with_counts(load), {free, total});
+}
+
+Status RunProcess::check_memory(const core::HostLoad& load) {
+  const auto [free, total] = os::memory();
+  const Result<std::string> warning = core::judge_memory(with_counts(load), {free, total});
   if (!warning) return fail(warning.error());
   if (warning->empty() || job_.local != 0) return {};
   log(core::Level::Warning, *warning);

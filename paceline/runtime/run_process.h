@@ -99,7 +99,8 @@ class RunProcess {
   std::function<Status(const core::Save&)> model_cache();
   // Fails if this host cannot hold its workers, and warns if it may not. The job fills in the
   // counts of `load`.
-  Status check_memory(core::HostLoad load);
+  Status check_memory(const core::HostLoad& load);
+  bool has_room_for_lookahead(const core::HostLoad& load) const;
   void make_driver(Effects effects);
   Driver& driver() { return *driver_; }
   void drop_driver() { driver_.reset(); }  // Closes all links.
@@ -124,6 +125,7 @@ class RunProcess {
   void log(core::Level level, const std::string& text, core::Topic topic = {});
 
  private:
+  core::HostLoad with_counts(core::HostLoad load) const;
   core::Stop drive(Driver::StepFunction step);
   void tell_agent(const core::Input& input);
   Status read_job();

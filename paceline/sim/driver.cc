@@ -232,6 +232,13 @@ void Driver::carry_out_all(Pid pid, core::Outputs& outputs) {
   }
 }
 
+void Driver::carry_out_after(Pid pid, Duration length, core::Outputs outputs) {
+  states_[pid]->paused_until = world_.now() + length;
+  states_[pid]->deferred.emplace_front(
+      [this, pid, later = std::move(outputs)]() mutable { carry_out_all(pid, later); });
+  plan_wake(pid);
+}
+
 // The event captures 16 bytes, which std::function stores without an allocation.
 void Driver::set_timer(Pid pid, const core::SetTimer& timer) {
   const auto id = static_cast<std::uint32_t>(timer.id);

@@ -73,6 +73,8 @@ class Driver : public Children {
   void take_in(Pid pid, core::Input& input);  // Like deliver(), but within the current event.
   void when_awake(Pid pid, Time at, std::function<void()> action);
   void carry_out_all(Pid pid, core::Outputs& outputs);
+  // The step has taken `length`. Its outputs and all further inputs wait for its end.
+  void carry_out_after(Pid pid, Duration length, core::Outputs outputs);
 
   void fail(const std::string& what) override;  // Ignores an empty text.
   void note(Site site, const std::string& text) override;

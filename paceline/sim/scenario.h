@@ -123,6 +123,9 @@ struct Scenario {
   // The coordinator, the servers and worker 0 share one machine and its link.
   bool servers_at_first = false;
   Duration service_time{};  // Time that a server takes for each push.
+  // Time that a server takes for each update, and a worker for each prediction of its weights. If
+  // it is set, a server does nothing else during an update, or during the service of a push.
+  Duration update_time{};
   // Factor on the size of each payload, as if the model were larger.
   double payload_scale = 1;
   std::vector<Cut> cuts;

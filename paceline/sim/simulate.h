@@ -52,8 +52,9 @@ struct SimResult {
 
   std::uint64_t link_breaks = 0;
   std::uint64_t torn_checkpoints = 0;
-  std::uint64_t regroupings = 0;   // Changes of the groups while a checked run trains.
-  std::uint64_t passes_ahead = 0;  // Those of a checked run that began before their release.
+  std::uint64_t regroupings = 0;     // Changes of the groups while a checked run trains.
+  std::uint64_t passes_ahead = 0;    // Those of a checked run that began before their release.
+  std::uint64_t merged_updates = 0;  // Updates of several pushes that have waited for the servers.
   // Counts of the paths that a checked run with tables has taken, such as "partial pulls".
   std::map<std::string, std::uint64_t> table_paths;
   bool operator==(const SimResult&) const = default;

@@ -16,6 +16,7 @@ class ASP final : public PolicyBase {
  public:
   std::string spec() const override { return "asp"; }
   bool allows_lookahead(WorkerId /*worker*/) const override { return true; }
+  bool allows_merging() const override { return true; }
 
  private:
   Decision joined(WorkerId worker, Time now) override;

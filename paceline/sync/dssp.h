@@ -45,6 +45,7 @@ class DSSP final : public PolicyBase {
   bool allows_takeovers() const override { return true; }
   // Such a worker has a lead of 1 over its own next step.
   bool allows_lookahead(WorkerId /*worker*/) const override { return low_ > 0; }
+  bool allows_merging() const override { return true; }
 
  private:
   struct Worker {

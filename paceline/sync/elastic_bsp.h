@@ -76,6 +76,7 @@ class ElasticBSP final : public PolicyBase {
     return options_.predictor == Predictor::Mean && options_.points == Points::Future;
   }
   bool allows_lookahead(WorkerId worker) const override;
+  bool allows_merging() const override { return true; }
 
  private:
   struct Worker {

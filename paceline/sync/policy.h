@@ -96,6 +96,10 @@ class SyncPolicy {
   // May this worker, which it has just released, begin a further step before its next release? Its
   // push then says whether it has. The next gradient is older by one step in that case.
   virtual bool allows_lookahead(WorkerId /*worker*/) const { return false; }
+  // May the run make one update of several that the policy has ordered, because the servers are
+  // busy (ADR 40)? A released worker then gets newer weights than the policy assumes. Such a policy
+  // must not drop or cancel anything.
+  virtual bool allows_merging() const { return false; }
   // Is each update the mean over all samples of its superstep? Then a superstep can be one batch of
   // a script, and the run makes the steps of one machine.
   virtual bool applies_whole_supersteps() const { return false; }

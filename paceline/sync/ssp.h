@@ -30,6 +30,7 @@ class SSP : public PolicyBase {
  public:
   explicit SSP(Step staleness) : staleness_(staleness) {}
   std::string spec() const override;
+  bool allows_merging() const override { return true; }
 
  protected:
   Decision joined(WorkerId worker, Time now) override;

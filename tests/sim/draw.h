@@ -37,6 +37,8 @@ TestScenario draw_tables(std::uint64_t seed);
 TestScenario draw_unstable(std::uint64_t seed);
 // Draws one of the runs above on distant hosts, under a policy whose workers compute ahead.
 TestScenario draw_ahead(std::uint64_t seed);
+// Draws one of the runs above, with updates that take about as long as the passes.
+TestScenario draw_busy(std::uint64_t seed);
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.
 void add_hosts(TestScenario& scenario, Duration length);

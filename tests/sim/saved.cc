@@ -75,7 +75,7 @@ PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, table
                 partition_sizes, script, speeds, step_floor, evaluation, retry, give_up,
                 start_within, start_at, hosts, host_cuts, host_faults, agent_faults, agent, network,
                 cuts, faults, bad_worker, calm_from, reports_deaths, torn, may_fail, longest_step,
-                balance, limit, max_norm)
+                balance, limit, max_norm, service_time, update_time)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, evaluation, audit_pass, dummy)

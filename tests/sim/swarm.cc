@@ -12,6 +12,7 @@
 //   paceline-swarm --tables --seeds 1-2000      trains models with sparse tables
 //   paceline-swarm --unstable --seeds 1-2000    makes SGD unstable with stale gradients
 //   paceline-swarm --ahead --seeds 1-2000       lets distant workers compute ahead
+//   paceline-swarm --busy --seeds 1-2000        makes updates slow, so that pushes are merged
 //   paceline-swarm --rough --seeds 1-20000      runs lockstep with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times heterogeneous hosts (lockstep/fleet.h)
 //   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
@@ -60,7 +61,8 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
                words[i] == "--fleets" || words[i] == "--long-fleets" || words[i] == "--reboots" ||
                words[i] == "--freezes" || words[i] == "--stalls" || words[i] == "--partitions" ||
-               words[i] == "--tables" || words[i] == "--unstable" || words[i] == "--ahead") {
+               words[i] == "--tables" || words[i] == "--unstable" || words[i] == "--ahead" ||
+               words[i] == "--busy") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -105,6 +107,7 @@ struct Sum {
   std::uint64_t replayed_steps = 0;
   std::uint64_t regroupings = 0;
   std::uint64_t passes_ahead = 0;
+  std::uint64_t merged_updates = 0;
   std::uint64_t events = 0;
   std::map<std::string, std::uint64_t> table_paths;
   lockstep::FleetCheck fleets;
@@ -128,6 +131,7 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
   const SimResult result = check();
   if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
   sum.passes_ahead += result.passes_ahead;
+  sum.merged_updates += result.merged_updates;
   sum.events += result.events;
   sum.regroupings += result.regroupings;
   for (const auto& [path, count] : result.table_paths) sum.table_paths[path] += count;
@@ -161,6 +165,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--tables") return {.ps = draw_tables(seed)};
   if (arguments.kind == "--unstable") return {.ps = draw_unstable(seed)};
   if (arguments.kind == "--ahead") return {.ps = draw_ahead(seed)};
+  if (arguments.kind == "--busy") return {.ps = draw_busy(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--long-fleets") return {.lockstep = lockstep::draw_long_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
@@ -216,6 +221,7 @@ int swarm(const Arguments& arguments) {
                   .c_str());
   if (arguments.kind == "--partitions") std::puts(cat(sum->regroupings, " regroupings").c_str());
   if (arguments.kind == "--ahead") std::puts(cat(sum->passes_ahead, " passes ahead").c_str());
+  if (arguments.kind == "--busy") std::puts(cat(sum->merged_updates, " merged updates").c_str());
   for (const auto& [path, count] : sum->table_paths) std::puts(cat(count, " ", path).c_str());
   if (arguments.kind == "--fleets") {
     constexpr std::uint64_t kFleetsForAMedian = 500;
@@ -234,7 +240,7 @@ int main(int argc, char** argv) {
     std::fprintf(stderr,
                  "usage: paceline-swarm "
                  "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--stalls|--rough|--fleets|"
-                 "--long-fleets|--partitions|--tables|--unstable|--ahead] "
+                 "--long-fleets|--partitions|--tables|--unstable|--ahead|--busy] "
                  "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }

@@ -69,6 +69,10 @@ void include_earlier(core::GradientComputed& pass, const core::GradientComputed&
 
 }  // namespace
 
+bool is_predicted(const core::Compute& pass) {
+  return dynamic_cast<const PredictedPass*>(pass.encoder.get()) != nullptr;
+}
+
 core::Compute AheadSteps::open(core::Compute released, const protocol::Lookahead& terms) {
   const core::Compute weights{.parameters = released.parameters, .heads = released.heads};
   open_ = Open{.step = released.step,

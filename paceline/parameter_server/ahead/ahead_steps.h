@@ -75,4 +75,7 @@ class AheadSteps {
   std::optional<Closed> closed_;
 };
 
+// Whether the pass comes from AheadSteps, and so includes a prediction.
+bool is_predicted(const core::Compute& pass);
+
 }  // namespace paceline::parameter_server

@@ -10,6 +10,8 @@ namespace paceline::parameter_server {
 namespace {
 
 constexpr int kMinIntervalOverWriteTime = 20;
+// An estimate below this is less than the fixed cost of any write.
+constexpr Duration kNegligibleWrite = std::chrono::milliseconds(100);
 
 }  // namespace
 
@@ -31,7 +33,8 @@ void Checkpointer::start(std::uint64_t samples) {
 
 // After a lost server, the workers have the weights, but only a checkpoint has the optimizer's
 // state. So the first checkpoint follows the first update, and the next one comes when the training
-// has doubled, until that takes longer than the usual interval.
+// has doubled, until that takes longer than the usual interval. For a large model that would
+// slow the start down, so an estimate of the cost holds back even the first one.
 bool Checkpointer::is_due(std::uint64_t samples) const {
   if (!is_idle()) return false;
   const auto [every, every_samples] = options_.checkpoints;
@@ -39,7 +42,16 @@ bool Checkpointer::is_due(std::uint64_t samples) const {
   if (every_samples > 0 && unsaved >= every_samples) return true;
   const Duration waited = out_.now() - last_.at;
   if (every == Duration{} || waited < kMinIntervalOverWriteTime * last_.took) return false;
-  return waited >= every || (unsaved > 0 && unsaved >= last_.samples);
+  if (waited >= every) return true;
+  return unsaved > 0 && unsaved >= last_.samples &&
+         waited >= kMinIntervalOverWriteTime * unmeasured_cost();
+}
+
+// Returns 0 once a checkpoint has shown the real cost.
+Duration Checkpointer::unmeasured_cost() const {
+  if (last_.took > Duration{}) return {};
+  const Duration estimate = core::estimated_write_time(sizeof(float) * roster_.parameter_count());
+  return estimate < kNegligibleWrite ? Duration{} : estimate;
 }
 
 bool Checkpointer::defer() {
@@ -115,7 +127,8 @@ void Checkpointer::write(core::Save::When when, core::Checkpoint checkpoint) {
   last_ = {out_.now(), checkpoint.in_units(checkpoint.samples), last_.collecting, last_.took};
   newest_ = checkpoint.samples;
   ++writing_;
-  out_.emit(core::Save{when, std::move(checkpoint)});
+  out_.emit(
+      core::Save{when, std::move(checkpoint), /*needs_check=*/when == core::Save::When::Running});
 }
 
 void Checkpointer::written(const core::Saved& saved, bool is_periodic) {

@@ -66,6 +66,8 @@ class Checkpointer {
     Duration took{};  // to collect and write it
   };
 
+  Duration unmeasured_cost() const;
+
   const CoordinatorOptions& options_;
   core::Outbox& out_;
   const Roster& roster_;

@@ -62,6 +62,34 @@ TEST_F(DoublingTest, EarlyCheckpointsTakeATwentiethOfTheTimeAtMost) {
 
 TEST_F(DoublingTest, NoneComesIfTheIntervalIsOff) { EXPECT_THAT(checkpoints_of(5, {}), IsEmpty()); }
 
+// The estimate for 5 million weights is 0.48 s.
+TEST_F(CheckpointerTest, TheFirstCheckpointOfALargeModelWaitsForTwentyTimesItsEstimatedCost) {
+  options_.checkpoints.every = std::chrono::minutes(1);
+  make("asp", 1, 100);
+  servers_in();
+  step_in(worker_node({0}), joining(100, 1, 5'000'000));
+  for (std::uint32_t s = 0; s < 2; ++s) say(server_node(s), protocol::Initialised{});
+  say(worker_node({0}), protocol::Ready{1});
+  for (Step step = 0; step < 10; ++step) {
+    now_ += std::chrono::seconds(1);
+    const auto decided = sent<protocol::Decide>(held({{0}, 1, step}));
+    EXPECT_THAT(decided.at(0).recipients, SizeIs(step < 9 ? 1 : 2)) << step;
+  }
+}
+
+TEST_F(CheckpointerTest, TheWriterChecksTheWeightsAndADivergenceEndsTheRun) {
+  make("asp", 1, 100);
+  start();
+  step(core::SaveNow{});
+  const auto saves = all_of<core::Save>(give_the_model(0));
+  ASSERT_THAT(saves, SizeIs(1));
+  EXPECT_TRUE(saves[0].needs_check);
+  const auto stops = all_of<core::Stop>(step(core::Saved{.problem = "NaN", .has_diverged = true}));
+  ASSERT_THAT(stops, SizeIs(1));
+  EXPECT_EQ(stops[0].exit_code, ExitCode::Failed);
+  EXPECT_EQ(stops[0].why, "NaN. Lower the learning rate");
+}
+
 // The writer would read behind the end of the shorter shard.
 TEST_F(CheckpointerTest, ShardsWithUnequalOptimizerStatesAreNoCheckpoint) {
   make("asp", 1, 100);

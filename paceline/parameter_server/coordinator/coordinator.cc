@@ -20,6 +20,11 @@ std::string why_it_failed(const core::Stop& stop) {
   return is_failure(stop.exit_code) ? stop.why : "";
 }
 
+// The earlier checkpoints stay.
+core::Stop divergence_stop(const std::string& problem) {
+  return {ExitCode::Failed, cat(problem, ". Lower the learning rate")};
+}
+
 }  // namespace
 
 Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy)
@@ -395,6 +400,7 @@ void Coordinator::lose_server(const std::string& why, core::Successor successor)
 void Coordinator::on(const core::TimerFired& fired) {
   if (fired.id == core::TimerId::Tick) tick();
   if (fired.id == core::TimerId::Wake && training_) training_->take_over_from_late_workers();
+  if (fired.id == core::TimerId::Update && training_) training_->decide_waiting_pushes();
 }
 
 void Coordinator::tick() {
@@ -481,6 +487,7 @@ void Coordinator::remove_silent() {
 
 void Coordinator::on(const core::Saved& saved) {
   if (saved.is_best) return best_.written(saved);
+  if (saved.has_diverged) return finish(divergence_stop(saved.problem));
   checkpointer_.written(saved, !shutdown_ || !shutdown_->has_model());
 }
 
@@ -509,7 +516,7 @@ void Coordinator::advance_move(const core::Input& input) {
     // The checkpoint may wait behind an earlier update that lacks its norm.
     if (std::holds_alternative<protocol::ShardNorms>(received->message)) on(*received);
   } else if (const auto* saved = std::get_if<core::Saved>(&input)) {
-    if (saved->is_best) return on(*saved);
+    if (saved->is_best || saved->has_diverged) return on(*saved);
     if (!saved->problem.empty()) return stay(saved->problem);
     on(*saved);
     finish(
@@ -601,12 +608,10 @@ void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& 
                               const Payload& payload) {
   std::optional<core::Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
   if (!checkpoint) return;
-  if (const Status finite = core::check_finite(*checkpoint);
-      !finite) {  // The earlier checkpoints stay.
-    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
-  }
-  if (shutdown_) return shutdown_->save(std::move(*checkpoint));
-  checkpointer_.write(core::Save::When::Running, std::move(*checkpoint));
+  if (!shutdown_) return checkpointer_.write(core::Save::When::Running, std::move(*checkpoint));
+  if (const Status finite = core::check_finite(*checkpoint); !finite)
+    return finish(divergence_stop(to_string(finite.error())));
+  shutdown_->save(std::move(*checkpoint));
 }
 
 // ---- messages of workers ----

@@ -26,7 +26,8 @@ bool has_predictable_updates(const LookaheadChoice::Parts& parts) {
 LookaheadChoice::LookaheadChoice(const Parts& parts)
     : parts_(parts), is_predictable_(has_predictable_updates(parts)) {}
 
-// On the servers' host, a worker waits only for work that needs the same cores as its passes.
+// On the servers' host, a worker is idle only while its push queues behind those of others. The
+// rest of its exchange is work, and a prediction would only add to that.
 std::uint64_t LookaheadChoice::passes_per_push(WorkerId worker) const {
   // Of a pass. Computing ahead doubles the staleness, which costs more than a shorter wait does.
   constexpr double kNoticeableWait = 1.0 / 3;
@@ -34,9 +35,10 @@ std::uint64_t LookaheadChoice::passes_per_push(WorkerId worker) const {
   constexpr double kDistant = 0.01;  // Seconds of a round trip.
   const bool is_main = parts_.options.stream_unit == StreamUnit::Batches &&
                        worker == parts_.roster.machines().main();
-  if (!is_predictable_ || is_main || !parts_.roster.is_remote(worker) ||
+  if (!is_predictable_ || is_main || parts_.roster.is_short_of_memory(worker) ||
       !parts_.strategy.policy().allows_lookahead(worker))
     return 0;
+  if (!parts_.roster.is_remote(worker) && !parts_.queue.is_overloaded()) return 0;
   const double wait = parts_.costs.passes_per_exchange(worker);
   if (wait == 0) {  // The worker has not pushed yet.
     const std::optional<core::LinkStats>& link = parts_.stats.workers[worker.value].link;

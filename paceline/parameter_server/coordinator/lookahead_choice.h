@@ -2,6 +2,7 @@
 
 #include <optional>
 
+#include "paceline/parameter_server/coordinator/push_queue.h"
 #include "paceline/parameter_server/coordinator/samples/leases.h"
 #include "paceline/parameter_server/coordinator/step_costs.h"
 #include "paceline/parameter_server/coordinator/update_rule.h"
@@ -20,6 +21,7 @@ class LookaheadChoice {
     const Strategy& strategy;
     const Assignment& assignment;
     const StepCosts& costs;
+    const PushQueue& queue;
     const UpdateRule& rule;
     const core::RunStats& stats;
   };

@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/coordinator/training.h"
 
 #include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "paceline/base/check.h"
@@ -16,6 +17,19 @@ constexpr Duration kMissedHeartbeat = std::chrono::seconds(2);
 bool applies_several_pushes(const protocol::Decide& decide) {
   return decide.updates.size() > 1 ||
          (decide.updates.size() == 1 && decide.updates.front().pushes.size() > 1);
+}
+
+bool is_barrier(const sync::Decision& decision) {
+  return decision.apply.size() > 1 ||
+         (decision.apply.size() == 1 && decision.apply.front().pushes.size() > 1);
+}
+
+// Only a policy that allows merging decides several pushes together. It drops and cancels nothing.
+void append(sync::Decision& all, const sync::Decision& next) {
+  PACELINE_CHECK(next.drop.empty() && next.cancel.empty(),
+                 "merged decisions only apply and release");
+  all.apply.insert(all.apply.end(), next.apply.begin(), next.apply.end());
+  all.release.insert(all.release.end(), next.release.begin(), next.release.end());
 }
 
 // A drained worker is done only if no samples are free. Otherwise it waits for another worker.
@@ -92,13 +106,17 @@ void Training::resize(std::uint32_t workers) {
 
 // A decision may cause further events, for instance if no samples are left for a released worker.
 // These wait for their turn.
-void Training::feed(Event what) {
-  events_.push_back(std::move(what));
+void Training::feed_together(std::vector<Event> events) {
+  events_.push_back(std::move(events));
   if (events_.size() > 1) return;
   for (; !events_.empty() && !ending_; events_.pop_front()) {
-    const sync::Event event{out_.now(), events_.front()};
-    metrics_.policy_sees(event);
-    carry_out(event, strategy_.policy().step(event));
+    std::vector<Answer> answers;
+    for (const Event& what : events_.front()) {
+      const sync::Event event{out_.now(), what};
+      metrics_.policy_sees(event);
+      answers.push_back({event, strategy_.policy().step(event)});
+    }
+    carry_out(answers);
   }
   events_.clear();
   if (next_group_ && !ending_) regroup();
@@ -107,11 +125,16 @@ void Training::feed(Event what) {
 
 // The order matters. Updates come first, so that released workers start from the new version. Drops
 // and cancellations come before releases, so that their samples can go out again at once.
-void Training::carry_out(const sync::Event& event, const sync::Decision& decision) {
+void Training::carry_out(std::span<const Answer> answers) {
+  sync::Decision decision = answers.front().decision;
+  for (const Answer& next : answers.subspan(1)) append(decision, next.decision);
   protocol::Decide decide;
   const bool has_updates = !decision.apply.empty();
-  for (const sync::Apply& update : decision.apply) apply(update, decide);
-  if (applies_several_pushes(decide)) ++metrics_.stats().pushes.barriers;
+  apply(decision.apply, decide);
+  decide.is_barrier =
+      applies_several_pushes(decide) &&
+      (answers.size() == 1 || std::ranges::any_of(answers, is_barrier, &Answer::decision));
+  if (decide.is_barrier) ++metrics_.stats().pushes.barriers;
   note_contributions(decision);
   for (const PushId& push : decision.drop) {
     drop(push, decide);
@@ -141,7 +164,8 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
     checkpointer_.begin(decide, version_, progress());
   }
   if (options_.recording.decisions) {
-    out_.emit(core::Record{core::Record::File::Decisions, to_json(event, decision, version_)});
+    for (const auto& [event, own] : answers)
+      out_.emit(core::Record{core::Record::File::Decisions, to_json(event, own, version_)});
   }
   publish(std::move(decide));
 
@@ -160,7 +184,25 @@ void Training::go_on() {
   recall_drained();
 }
 
-void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
+void Training::apply(std::span<const sync::Apply> updates, protocol::Decide& decide) {
+  std::vector<PendingPush> to_merge;
+  for (const sync::Apply& update : updates) {
+    std::vector<PendingPush> pushes = take_pushes(update, decide);
+    if (queue_.merges()) {
+      std::ranges::move(pushes, std::back_inserter(to_merge));
+      continue;
+    }
+    if (!guard_.is_synchronous()) assignment_->hold_back(pushes);
+    do {
+      apply(std::move(pushes), decide);
+      pushes = assignment_->take_complete();
+    } while (!pushes.empty());
+  }
+  while (!to_merge.empty()) apply(queue_.take_one_step(to_merge), decide, /*is_merged=*/true);
+}
+
+std::vector<PendingPush> Training::take_pushes(const sync::Apply& update,
+                                               protocol::Decide& decide) {
   std::vector<PendingPush> pushes;
   pushes.reserve(update.pushes.size());
   for (const PushId& id : update.pushes) {
@@ -169,21 +211,18 @@ void Training::apply(const sync::Apply& update, protocol::Decide& decide) {
     pushes.push_back(std::move(*push));
   }
   if (!strategy_.code()) leave_out_outliers(pushes, decide);
-  if (!guard_.is_synchronous()) assignment_->hold_back(pushes);
-  do {
-    apply(std::move(pushes), decide);
-    pushes = assignment_->take_complete();
-  } while (!pushes.empty());
+  return pushes;
 }
 
-void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) {
+void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide, bool is_merged) {
   if (pushes.empty()) return;
   // The servers sum in the order of the batches, so the result does not depend on who computed
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
-  decide.updates.push_back(
-      update_rule_.make(pushes, guard_.weigh(*assignment_, pushes), guard_.norms().limit()));
+  Weights weights = guard_.weigh(*assignment_, pushes);
+  weights.is_merged = is_merged;
+  decide.updates.push_back(update_rule_.make(pushes, weights, guard_.norms().limit()));
   if (auto stop = guard_.watch(decide.updates.back(), version_ + 1, pushes)) end(std::move(*stop));
   compare_with_one_machine(decide.updates.back());
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
@@ -218,7 +257,8 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
     metrics_.differs({"whole_batches",
                       "each worker trains whole batches, so the run makes fewer steps than one "
                       "machine. Under --sync elastic_bsp, each batch is a step"});
-  } else if (update.share < 1 && !strategy_.policy().applies_whole_supersteps()) {
+  } else if ((update.share < 1 || queue_.merges()) &&
+             !strategy_.policy().applies_whole_supersteps()) {
     core::add_reason(
         metrics_.stats().pushes.differences,
         {"policy",
@@ -318,6 +358,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   worker.step = worker.next_step;
   const PushId push = worker.push(id);
   costs_.released(push, out_.now());
+  queue_.released(push);
   if (regrouping_) regrouping_->released(push);
   const UsedWeights newest{version_, ledger_.applied_count()};
   const UsedWeights used = worker.begun.value_or(newest);
@@ -356,6 +397,7 @@ void Training::publish(protocol::Decide decide) {
   if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty() && !decide.recode)
     return;
   decide.progress = progress();
+  queue_.ordered(decide.updates.size());
   const protocol::Decide& numbered = log_.publish(std::move(decide));
   for (const protocol::Recipient& each : numbered.recipients) {
     if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
@@ -401,7 +443,31 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
     pushes_.defer(server, held);
     return false;
   }
+  queue_.measured(server, core::duration_of(held.update_nanoseconds));
   if (!push->hold(server, held.arrival)) return false;
+  queue_.add(held);
+  decide_waiting_pushes();
+  return true;
+}
+
+void Training::decide_waiting_pushes() {
+  while (!ending_) {
+    const std::vector<protocol::Held> reports = queue_.take_due();
+    if (reports.empty()) return;
+    std::vector<Event> events;
+    events.reserve(reports.size());
+    for (const protocol::Held& held : reports) events.emplace_back(accept(held));
+    feed_together(std::move(events));
+    for (const protocol::Held& held : reports) {
+      if (is_leaving(held.push.worker)) dismiss(held.push.worker);
+    }
+  }
+}
+
+// Ends the step of a complete push, and returns the event for the policy.
+sync::Pushed Training::accept(const protocol::Held& held) {
+  const WorkerId id = held.push.worker;
+  PendingPush* const push = pushes_.find(held.push);
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);
   metrics_.pushed(id);
@@ -416,9 +482,7 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   } else {
     empty_.count = 0;
   }
-  feed(sync::Pushed{held.push, leases_[id].begun.has_value()});
-  if (is_leaving(id)) dismiss(id);
-  return true;
+  return {held.push, leases_[id].begun.has_value()};
 }
 
 // Under a code, each gradient of a step covers one partition of the superstep.
@@ -475,6 +539,7 @@ void Training::take(WorkerId id, const protocol::Progress& progress) {
   note_exchange(push, costs_.reported(push, pass, progress.gradients, held_back));
   if (regrouping_ && regrouping_->speeds().reported(push, pass, out_.now())) tell_cancelled(id);
   links_.pulled(id, progress.pull);
+  queue_.reported(push, pass);
 }
 
 // ---- who comes and goes ----

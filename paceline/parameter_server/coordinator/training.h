@@ -17,6 +17,7 @@
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
+#include "paceline/parameter_server/coordinator/push_queue.h"
 #include "paceline/parameter_server/coordinator/samples/leases.h"
 #include "paceline/parameter_server/coordinator/samples/main_loop.h"
 #include "paceline/parameter_server/coordinator/split_advice.h"
@@ -41,7 +42,8 @@ enum class Departure : std::uint8_t {
 // Invariants:
 //   (1) the policy learns of a push once, when every server holds it;
 //   (2) a worker that leaves gives its samples back, but its complete push still counts;
-//   (3) the policy gets the next event only when its last decision is carried out;
+//   (3) the policy gets the next event only when its last decision is carried out. The exception
+//       is a group of pushes that have waited for the servers, whose decisions count as one;
 //   (4) once ending() is set, the model does not change any more.
 class Training {
  public:
@@ -80,6 +82,7 @@ class Training {
   // failure: the exit code if the run cannot go on for lack of workers.
   void tick(ExitCode failure);
   void take_over_from_late_workers();  // Call it when the timer Wake fires.
+  void decide_waiting_pushes();        // Call it when the timer Update fires.
 
   void checkpoint();          // Takes a checkpoint now.
   void request_checkpoint();  // The same, once the main script has sent its state.
@@ -107,10 +110,17 @@ class Training {
     WorkerId first_worker;
   };
 
-  void feed(Event event);
-  void carry_out(const sync::Event& event, const sync::Decision& decision);
-  void apply(const sync::Apply& apply, protocol::Decide& decide);
-  void apply(std::vector<PendingPush> pushes, protocol::Decide& decide);
+  struct Answer {
+    sync::Event event;
+    sync::Decision decision;
+  };
+
+  void feed(Event event) { feed_together({event}); }
+  void feed_together(std::vector<Event> events);
+  void carry_out(std::span<const Answer> answers);
+  void apply(std::span<const sync::Apply> updates, protocol::Decide& decide);
+  std::vector<PendingPush> take_pushes(const sync::Apply& update, protocol::Decide& decide);
+  void apply(std::vector<PendingPush> pushes, protocol::Decide& decide, bool is_merged = false);
   void return_to_calm_weights(protocol::Decide& decide);
   void make_synchronous();
   void compare_with_one_machine(const protocol::Update& update);
@@ -134,6 +144,7 @@ class Training {
   void go_on();
   void skip_stranded();
   void dismiss(WorkerId worker);
+  sync::Pushed accept(const protocol::Held& held);
   void time_step(const PendingPush& push);
   void note_exchange(const PushId& push, std::optional<double> seconds);
   void note_empty(const PushId& push);
@@ -162,15 +173,16 @@ class Training {
   StalenessGuard guard_;
   StepDeadlines deadlines_;
   StepCosts costs_{metrics_.stats()};
+  PushQueue queue_{{options_, out_, strategy_, *assignment_, slots_, pushes_}};
   LookaheadChoice lookahead_{
-      {options_, roster_, strategy_, *assignment_, costs_, update_rule_, metrics_.stats()}};
+      {options_, roster_, strategy_, *assignment_, costs_, queue_, update_rule_, metrics_.stats()}};
   SplitAdvice split_advice_{roster_, strategy_, costs_, metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};
   core::RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   std::optional<Regrouping> regrouping_;  // With partitioned data.
 
   std::unique_ptr<CodeGroup> next_group_;  // Set between an update and the change of the groups.
-  std::deque<Event> events_;               // The first one is being decided.
+  std::deque<std::vector<Event>> events_;  // The first group is being decided.
   std::map<WorkerId, Time>
       leaving_;  // Workers that have said goodbye, and whose last push the servers hold.
   EmptyPushes empty_;

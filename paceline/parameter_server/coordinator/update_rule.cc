@@ -9,7 +9,11 @@ namespace {
 // The update clips the mean of its pushes, as their script would clip the gradient of one batch. A
 // single plain push brings its norm. For any other mean, DecisionLog gets the norm from the
 // servers.
-void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes, float max_norm) {
+//
+// Merged pushes spare the servers that pass. The mean of their norms is at least the norm of their
+// mean, and scales them about as much as their own updates would.
+void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes, float max_norm,
+                  bool is_merged) {
   if (update.weight == 0) return;
   for (const PendingPush& push : pushes) {
     update.max_norm = std::max(update.max_norm, push.reduction.max_norm);
@@ -17,8 +21,14 @@ void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes,
   }
   if (max_norm > 0 && (update.max_norm == 0 || max_norm < update.max_norm))
     update.max_norm = max_norm;
-  if (update.max_norm > 0 && update.weights.size() == 1)
-    update.norm = std::max(pushes.front().norm, 0.0);
+  if (update.max_norm == 0 || (update.weights.size() != 1 && !is_merged)) return;
+  double norm = 0;
+  for (std::size_t i = 0; i < update.weights.size(); ++i) {
+    const double share =
+        static_cast<double>(update.weights[i]) / static_cast<double>(update.weight);
+    if (share > 0) norm += share * std::max(pushes[i].norm, 0.0);
+  }
+  update.norm = norm;
 }
 
 }  // namespace
@@ -44,7 +54,7 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
                           .lr = static_cast<float>(lr * rate),
                           .share = static_cast<float>(std::min(weights.share, 1.0)),
                           .weights = weights.each};
-  add_clipping(update, pushes, max_norm);
+  add_clipping(update, pushes, max_norm, weights.is_merged);
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     if (push.version < push.released.version) has_early_steps_ = true;

@@ -38,6 +38,7 @@ Server::Server(ServerOptions options, BufferPool& pool)
 
 core::Outputs Server::step(Time now, const core::Input& input, core::Outputs outputs) {
   out_.begin(now, outputs);
+  update_timer_.stop(now, input);
   if (!stopped_) std::visit([this](const auto& what) { on(what); }, input);
   return outputs;
 }
@@ -246,9 +247,9 @@ void Server::report(HeldPush& held) {
       held.wait == Duration::zero() ? options_.retry : std::min(2 * held.wait, kMaxReportWait);
   report_due_ = std::min(report_due_, out_.now() + held.wait);
   told_ = decided_;
-  out_.send(kCoordinator,
-            protocol::Held{held.push, held.samples, decided_, repeated_, held.failed, held.norm,
-                           held.reduction, held.arrival, held.begins_next});
+  out_.send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
+                                         held.norm, held.reduction, held.arrival, held.begins_next,
+                                         update_timer_.usual_nanoseconds()});
 }
 
 void Server::report_again() {
@@ -289,6 +290,7 @@ void Server::take(NodeId from, const protocol::Decide& decide) {
   coordinator_.is_led = true;
   if (decide.number <= decided_) return tell_decided();  // The answer was lost.
   if (std::ranges::any_of(decide.updates, &protocol::Update::lacks_norm)) return measure(decide);
+  update_timer_.start(decide, out_);
   if (carry_out(decide)) follow();
 }
 

@@ -15,6 +15,7 @@
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/parameter_server/quantization/pull_encoder.h"
 #include "paceline/parameter_server/server/parameter_shard.h"
+#include "paceline/parameter_server/server/update_timer.h"
 #include "paceline/parameter_server/tables/row_log.h"
 
 // With one server, all gradients and parameters would cross one link. So the model may be cut into
@@ -134,6 +135,7 @@ class Server {
   PullEncoder pulls_{
       {options_.index, options_.process_id, configure_, shard_, pool_, *options_.processor}};
   RowLog row_log_;
+  UpdateTimer update_timer_;
   Version version_ = 0;
   std::optional<double> loss_;  // See protocol::Parameters.
   std::uint64_t decided_ = 0;

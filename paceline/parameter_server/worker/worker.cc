@@ -132,7 +132,8 @@ void Worker::send_join() {
                            .has_script_state = trainer.has_script_state,
                            .partitions = trainer.partitions,
                            .reached = reached_,
-                           .fingerprint = options_.own_weights.fingerprint});
+                           .fingerprint = options_.own_weights.fingerprint,
+                           .is_short_of_memory = options_.is_short_of_memory});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {

@@ -44,7 +44,8 @@ struct WorkerOptions {
   OwnWeights own_weights = {};  // May be empty.
   // Servers to which it connects while it joins. A link to another host takes four round trips.
   std::uint32_t early_servers = 0;
-  bool caches_model = false;  // It keeps the newest weights in a CachedModel.
+  bool caches_model = false;        // It keeps the newest weights in a CachedModel.
+  bool is_short_of_memory = false;  // See protocol::Join.
   const CodeLibrary* codes =
       nullptr;            // Must outlive the worker. Null: a run with a code is refused.
   Duration step_floor{};  // Minimum time for a gradient, to emulate a slow machine.

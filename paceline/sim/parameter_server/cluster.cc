@@ -27,6 +27,11 @@ cluster::Options agent_options(const Scenario& scenario) {
   return options;
 }
 
+Version version_of(const Process& process) {
+  const auto* server = std::get_if<std::unique_ptr<parameter_server::Server>>(&process.role);
+  return server != nullptr ? (*server)->version() : 0;
+}
+
 }  // namespace
 
 Cluster::Cluster(Scenario& scenario, const SimOptions& options, core::GradientSource& source,
@@ -116,9 +121,8 @@ void Cluster::sum_up_queues() {
 // A server takes one push after the other. A question after a push waits behind it, as on a link.
 void Cluster::receive(Pid pid, core::Input& input) {
   const Process& process = process_of(pid);
-  if (scenario_.service_time == Duration{} || process.node.role != Role::Server || !answers(pid)) {
-    return take_in(pid, input);
-  }
+  const bool has_queue = scenario_.service_time > Duration{} && scenario_.update_time == Duration{};
+  if (!has_queue || process.node.role != Role::Server || !answers(pid)) return take_in(pid, input);
   const protocol::Message& message = std::get<core::Received>(input).message;
   const bool is_push = std::holds_alternative<protocol::Push>(message);
   if (!is_push && !std::holds_alternative<protocol::PushQuery>(message)) return take_in(pid, input);
@@ -144,8 +148,24 @@ void Cluster::perform(Pid pid, const core::Input& input) {
   if (is_event) ++result_.events;
   if (std::holds_alternative<core::TimerFired>(input)) give_up_if_stuck();
   hosts_.took(pid, input);
+  const Version before = version_of(process_of(pid));
   step_role(pid, input);
-  carry_out_all(pid, outputs_);
+  const Duration busy = step_time(process_of(pid), input, before);
+  if (busy == Duration{}) return carry_out_all(pid, outputs_);
+  queues_[node_of(pid).index].busy += busy;
+  carry_out_after(pid, busy, std::exchange(outputs_, {}));
+}
+
+// Returns the duration of the step that has just ended. `before` is the version at its start.
+Duration Cluster::step_time(const Process& process, const core::Input& input,
+                            Version before) const {
+  const auto* received = std::get_if<core::Received>(&input);
+  if (scenario_.update_time == Duration{} || process.node.role != Role::Server ||
+      received == nullptr)
+    return {};
+  if (std::holds_alternative<protocol::Push>(received->message)) return scenario_.service_time;
+  if (!std::holds_alternative<protocol::Decide>(received->message)) return {};
+  return static_cast<Duration::rep>(version_of(process) - before) * scenario_.update_time;
 }
 
 void Cluster::step_role(Pid pid, const core::Input& input) {
@@ -218,8 +238,11 @@ void Cluster::carry_out(Pid pid, core::Compute& compute) {
 }
 
 void Cluster::begin_compute(Pid pid) {
-  world_.plan(world_.now() + draw_compute_time(pid),
-              [this, pid, serial = process_of(pid).thread.serial] { finish_compute(pid, serial); });
+  const ComputeThread& thread = process_of(pid).thread;
+  const Duration prediction =
+      parameter_server::is_predicted(*thread.job) ? scenario_.update_time : Duration{};
+  world_.plan(world_.now() + draw_compute_time(pid) + prediction,
+              [this, pid, serial = thread.serial] { finish_compute(pid, serial); });
 }
 
 Duration Cluster::draw_compute_time(Pid pid) {
@@ -325,6 +348,8 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
     write();
     return hosts_.say(pid, cluster::CacheSaved{checkpoint.saved_progress()});
   }
+  if (const Status finite = save.needs_check ? core::check_finite(checkpoint) : Status{}; !finite)
+    return deliver(pid, core::Saved{.problem = to_string(finite.error()), .has_diverged = true});
   if (options_.saved) options_.saved(save);
   if (save.when == core::Save::When::Best) {
     hosts_.disk(topology_.site_of(pid)).add_best_model(*checkpoint.evaluation->loss);

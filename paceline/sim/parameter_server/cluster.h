@@ -79,6 +79,7 @@ class Cluster : protected Driver {
   void carry_out(Pid pid, const core::Save& save);
   void carry_out(Pid pid, const core::Stop& stop);
 
+  Duration step_time(const Process& process, const core::Input& input, Version before) const;
   void give_up_if_stuck();
   void sum_up_queues();
   void source_failed(Pid pid, const std::string& why);

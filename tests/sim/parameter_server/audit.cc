@@ -356,13 +356,24 @@ std::string Audit::check_progress(const parameter_server::Coordinator& coordinat
     const bool is_drained = !has_free && worker.state == core::WorkerStats::State::Done;
     const bool is_spare =
         !scenario_.partition_sizes.empty() && worker.state == core::WorkerStats::State::Idle;
-    if (is_drained || is_spare || lacks_data) process.progressed = now;
+    const bool is_expelled =
+        worker.state == core::WorkerStats::State::Out && is_on_removed_host(process.node);
+    if (is_drained || is_spare || is_expelled || lacks_data) process.progressed = now;
     if (has_free && now - std::max(process.progressed, calm) > wait) {
       return cat("invariant 5: ", to_string(process.node), " computes nothing since ",
                  to_seconds(process.progressed), " s");
     }
   }
   return {};
+}
+
+// A host that was cut off when the owner removed it waits for a majority until its timeout.
+bool Audit::is_on_removed_host(NodeId node) const {
+  return std::ranges::any_of(scenario_.host_faults, [&](const HostFault& fault) {
+    return fault.kind == HostFault::Kind::Remove &&
+           std::ranges::any_of(topology_.processes_at(node),
+                               [&](Pid pid) { return topology_.site_of(pid) == fault.site; });
+  });
 }
 
 std::string Audit::check_end(const parameter_server::Coordinator& coordinator,

@@ -73,8 +73,10 @@ class Audit {
   std::uint64_t final_hash();
   TableChecker& tables() { return updates_.tables(); }
   std::size_t regroupings() const { return balance_.regroupings(); }
+  std::uint64_t merged_updates() const { return updates_.merged_updates(); }
 
  private:
+  bool is_on_removed_host(NodeId node) const;
   bool is_current(const TestProcess& server) const;
   bool is_server_healthy(const cluster::ClusterMap& map, std::uint32_t shard) const;
   std::string follow_fallback(const protocol::Message& message);

@@ -48,6 +48,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     }
     sum_up_run();
     result_.regroupings = audit_.regroupings();
+    result_.merged_updates = audit_.merged_updates();
     result_.table_paths = audit_.tables().paths();
     result_.hash = audit_.final_hash();
   }

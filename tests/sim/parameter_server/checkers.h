@@ -128,6 +128,7 @@ class UpdateChecker {
   std::string at_end(const core::RunStats& stats, const std::vector<float>& parameters) const;
 
   const std::set<PushId>& dropped() const { return dropped_; }
+  std::uint64_t merged_updates() const { return merged_updates_; }
   TableChecker& tables() { return tables_; }
 
  private:
@@ -146,6 +147,7 @@ class UpdateChecker {
     bool is_void = false;   // A rollback has undone this step.
     bool is_dropped = false;
     std::optional<double> unquantized_norm = {};  // Set for a quantized push.
+    double norm = 0;                              // As its worker has computed it.
   };
   struct Calm {  // The servers' copy of the weights.
     Version number = 0;
@@ -200,6 +202,9 @@ class UpdateChecker {
   }
   bool has_rate(const protocol::Update& update, double usual) const;
   std::string check_part(const protocol::Update& update) const;
+  bool may_merge() const;
+  bool exceeds_a_step(const protocol::Update& update) const;
+  double mean_norm(const protocol::Update& update) const;
   std::string check_rate(const protocol::Update& update) const;
   bool decodes() const { return code_ && !code_->has_plain_pushes; }
   void average(const protocol::Update& update, std::vector<float>& mean,
@@ -251,6 +256,7 @@ class UpdateChecker {
   bool had_takeover_ = false;
   bool is_recoded_ = false;
   bool has_early_steps_ = false;
+  std::uint64_t merged_updates_ = 0;
 };
 
 }  // namespace paceline::sim

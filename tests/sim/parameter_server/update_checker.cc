@@ -9,6 +9,7 @@
 #include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/sample_stream.h"
 #include "paceline/parameter_server/shards.h"
+#include "paceline/sync/registry.h"
 #include "tests/fixtures/parameter_server/decoded_push.h"
 #include "tests/sim/parameter_server/checkers.h"
 
@@ -242,6 +243,7 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
   }
   kept = *gradient;
   if (is_quantized(message.compression.type)) step.unquantized_norm = made.norm;
+  step.norm = made.norm;
   step.samples = message.samples;
   step.taken = message.samples + message.failed;
   step.is_pushed = true;
@@ -522,6 +524,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
                update.weight);
   }
   if (std::string wrong = check_rate(update); !wrong.empty()) return wrong;
+  if (update.pushes.size() > 1 && may_merge()) ++merged_updates_;
   samples_ += samples;
   std::vector<float> mean;
   std::vector<bool> moves(tables_.dense_count(), true);  // A row moves only if a push touches it.
@@ -542,6 +545,20 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   return {};
 }
 
+// The run merges pushes only if its updates take time.
+bool UpdateChecker::may_merge() const {
+  if (scenario_.update_time == Duration{}) return false;
+  const auto policy = sync::make_policy(scenario_.policy);
+  return policy && (*policy)->allows_merging() && !code_ &&
+         scenario_.run.lr_scale != optim::LrScale::PerUpdate && !is_round();
+}
+
+// The update would then move less than its pushes would one by one.
+bool UpdateChecker::exceeds_a_step(const protocol::Update& update) const {
+  if (!scenario_.script) return update.weight > scenario_.run.batch_size * scenario_.run.workers;
+  return update.weight > unit() && 2 * update.share > 1 + 1e-6;
+}
+
 // An update of m samples moves by m/M of a step. M is the planned number of samples of its
 // superstep, at most one batch per worker. Under bsp and codes, an undisturbed superstep is a whole
 // step. Under an asynchronous policy, a script's superstep is at most two steps.
@@ -553,11 +570,14 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const bool is_own_step = is_known && scenario_.script && !scenario_.policy.starts_with("bsp") &&
                            !scenario_.policy.starts_with("backup") &&
                            !scenario_.policy.starts_with("k_sync") && !is_round();
-  if (is_own_step && update.pushes.size() > 1) return "invariant 2: two steps share an update";
+  if (is_own_step && update.pushes.size() > 1 && !may_merge())
+    return "invariant 2: two steps share an update";
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
   if (is_own_step) share = std::min({double{ratio(update.weight, unit())}, 2 * share, 1.0});
+  if (may_merge() && update.pushes.size() > 1 && exceeds_a_step(update))
+    return cat("invariant 2: a merged update that weighs ", update.weight, " exceeds one step");
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("invariant 2: a share of ", share, " is backdated as ", backdating.share);
   if (unit() > 1 && !is_own_step) return check_part(update);
@@ -723,12 +743,24 @@ std::string UpdateChecker::clip(const protocol::Update& update, std::vector<floa
   for (const float value : mean) square += std::pow(static_cast<double>(value), 2);
   const std::optional<double>& unquantized = steps_.at(update.pushes.front()).unquantized_norm;
   if (unquantized && !decodes() && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
+  if (may_merge() && update.norm && update.pushes.size() > 1)
+    square = std::pow(mean_norm(update), 2);
   const double norm = update.norm.value_or(std::sqrt(square));
   if (std::abs(norm - std::sqrt(square)) > 1e-4 * norm + 1e-12)
     return cat("invariant 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);
   const double scale = std::min(1.0, static_cast<double>(scenario_.max_norm) / (norm + 1e-6));
   for (float& value : mean) value *= static_cast<float>(scale);
   return {};
+}
+
+// Merged pushes are clipped by the weighted mean of their own norms.
+double UpdateChecker::mean_norm(const protocol::Update& update) const {
+  double norm = 0;
+  for (const PushId& push : update.pushes) {
+    const Step& step = steps_.at(push);
+    if (step.samples > 0) norm += step.norm * double{ratio(step.samples, update.weight)};
+  }
+  return norm;
 }
 
 void UpdateChecker::move(const std::vector<float>& mean, const std::vector<bool>& moves,

@@ -9,10 +9,6 @@ namespace paceline::lockstep {
 namespace {
 
 constexpr Duration kCostOfAByte = std::chrono::nanoseconds(4);  // of the model, with its state
-// Estimate until a write has been measured: the model and Adam's two moments go to a cloud disk of
-// 125 MB/s. The limit bounds what a wrong estimate puts at risk.
-constexpr Duration kFirstWriteOfAByte = std::chrono::nanoseconds(24);
-constexpr Duration kMaxFirstWrite = std::chrono::seconds(15);
 
 }  // namespace
 
@@ -21,7 +17,7 @@ Snapshots::Snapshots(const RunState& run, const protocol::Enroll& script,
     : run_(run), script_(script), replica_(std::move(first)) {
   const auto bytes = static_cast<std::int64_t>(model_bytes_);
   took_ = kCostOfAByte * bytes;
-  written_.took = std::min(kFirstWriteOfAByte * bytes, kMaxFirstWrite);
+  written_.took = core::estimated_write_time(model_bytes_);
 }
 
 bool Snapshots::covers(const protocol::Position& position) const {

@@ -49,9 +49,7 @@ void Lanes::on_output(Time now, const core::Output& output) {
 void Lanes::on_decide(Time now, const protocol::Decide& decide) {
   if (decide.number <= decided_) return;
   decided_ = decide.number;
-  const auto is_shared = [](const protocol::Update& update) { return update.pushes.size() > 1; };
-  if (decide.updates.size() > 1 || std::ranges::any_of(decide.updates, is_shared))
-    timeline_.add_barrier(to_seconds(now));
+  if (decide.is_barrier) timeline_.add_barrier(to_seconds(now));
   for (const protocol::Recipient& each : decide.recipients) {
     if (each.node.role == Role::Worker)
       lane_of(each.node.index, false, now).on_release(now, each.step);

@@ -298,6 +298,7 @@ Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) 
   worker.attempt = join.attempt;
   worker.heard = now;
   worker.caches_model = join.caches_model;
+  worker.is_short_of_memory = join.is_short_of_memory;
   worker.has_script_state = join.has_script_state;
   worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
   worker.reached = join.reached;

@@ -127,6 +127,9 @@ class Roster {
   std::uint64_t reached(WorkerId worker) const { return workers_[worker.value].reached; }
   void reach(WorkerId worker, std::uint64_t position);
   bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
+  bool is_short_of_memory(WorkerId worker) const {
+    return workers_[worker.value].is_short_of_memory;
+  }
   bool has_script_state(WorkerId worker) const { return workers_[worker.value].has_script_state; }
   Time empty_since() const { return empty_since_; }  // Valid if count() is 0.
   void ready(WorkerId worker);
@@ -168,6 +171,7 @@ class Roster {
     bool ready = false;
     bool caches_model = false;
     bool has_script_state = false;
+    bool is_short_of_memory = false;
     Incarnation incarnation = 0;  // 0 while the slot is empty.
     std::uint64_t process_id = 0;
     std::uint64_t attempt = 0;  // The Join::attempt that began this incarnation.

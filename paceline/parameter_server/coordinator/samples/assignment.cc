@@ -20,6 +20,12 @@ double ratio(std::uint64_t part, std::uint64_t whole) {
   return static_cast<double>(part) / static_cast<double>(std::max<std::uint64_t>(whole, 1));
 }
 
+std::uint64_t positions_of(std::span<const PendingPush> pushes) {
+  std::uint64_t positions = 0;
+  for (const PendingPush& push : pushes) positions += count_of(push.trained);
+  return positions;
+}
+
 // Converts the weights that scripts have given their pushes. `fallback` gives a missing one.
 Weights weigh_as_scripts_say(std::span<const PendingPush> pushes, const auto& fallback) {
   double largest = std::numeric_limits<double>::min();
@@ -122,10 +128,8 @@ class EqualParts : public Disjoint {
   // Only the script knows its tokens, and the samples of an epoch's short last batch.
   Weights weigh(std::span<const PendingPush> pushes) const override {
     const auto positions = [](const PendingPush& push) { return count_of(push.trained); };
-    std::uint64_t all = 0;
-    for (const PendingPush& push : pushes) all += positions(push);
     Weights weights = weigh_as_scripts_say(pushes, positions);
-    weights.share = ratio(all, step_size());
+    weights.share = ratio(positions_of(pushes), step_size());
     return weights;
   }
 
@@ -186,7 +190,8 @@ class PartsOnDemand : public EqualParts {
 };
 
 // Under an asynchronous policy, each push of a script is an update of its own, with the learning
-// rate and the clipping of its step. That also holds at a barrier.
+// rate and the clipping of its step. That also holds at a barrier. Only busy servers make the run
+// merge them (push_queue.h).
 //
 // With whole batches, an update counts as at most 2/n of a step. Otherwise four workers could
 // diverge at a learning rate that suits one machine (docs/explanation/learning.md).
@@ -209,10 +214,10 @@ class StepsOnDemand : public PartsOnDemand {
   }
 
   Weights weigh(std::span<const PendingPush> pushes) const override {
-    const PendingPush& push = pushes.front();
+    const std::uint64_t planned = pushes.front().first.planned;
     Weights weights = PartsOnDemand::weigh(pushes);
-    weights.share = ratio(count_of(push.trained), push.first.planned);
-    weights.steps = steps_in(push.first.planned);
+    weights.share = ratio(positions_of(pushes), planned);
+    weights.steps = steps_in(planned);
     return weights;
   }
 
@@ -320,9 +325,7 @@ class OneBatchAtATime final : public EqualParts {
   }
 
   std::vector<PendingPush> take_complete() override {
-    std::uint64_t positions = 0;
-    for (const PendingPush& push : held_) positions += count_of(push.trained);
-    if (positions < ledger_.open_before(batch_end())) return {};
+    if (positions_of(held_) < ledger_.open_before(batch_end())) return {};
     return std::exchange(held_, {});
   }
 
@@ -436,6 +439,10 @@ class GroupMeans final : public SharedSuperstep {
 };
 
 }  // namespace
+
+double Assignment::steps_of(std::uint64_t samples, std::uint64_t planned) const {
+  return ratio(samples, planned) * steps_in(planned);
+}
 
 std::unique_ptr<Assignment> make_assignment(const AssignmentParts& parts,
                                             std::optional<Batch> superstep) {

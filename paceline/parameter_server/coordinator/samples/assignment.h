@@ -30,7 +30,8 @@ struct Weights {
   std::uint64_t largest = 0;
   double share = 0;  // of a whole superstep; it may be above 1
   std::vector<std::uint64_t> each = {};
-  double steps = 1;  // Optimizer steps for which a whole superstep stands.
+  double steps = 1;        // Optimizer steps for which a whole superstep stands.
+  bool is_merged = false;  // The policy has ordered an update for each push (push_queue.h).
 
   void add(std::uint64_t weight) {
     each.push_back(weight);
@@ -66,6 +67,8 @@ class Assignment {
   virtual double share_of(WorkerId) const { return 1; }
   // Returns the optimizer steps for which a superstep of that planned size stands.
   virtual double steps_in(std::uint64_t /*planned*/) const { return 1; }
+  // Returns the optimizer steps for which these samples of such a superstep stand.
+  double steps_of(std::uint64_t samples, std::uint64_t planned) const;
   // Whether a worker with this protocol::Join::reads_ahead has enough samples.
   virtual bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const {
     return samples.size() > reads_ahead;
