@@ -25,7 +25,7 @@ bool is_barrier(const sync::Decision& decision) {
 }
 
 // Only a policy that allows merging decides several pushes together. It drops and cancels nothing.
-void append(sync::Decision& all, const sync::Decision& next) {
+void append_decision(sync::Decision& all, const sync::Decision& next) {
   PACELINE_CHECK(next.drop.empty() && next.cancel.empty(),
                  "merged decisions only apply and release");
   all.apply.insert(all.apply.end(), next.apply.begin(), next.apply.end());
@@ -127,7 +127,7 @@ void Training::feed_together(std::vector<Event> events) {
 // and cancellations come before releases, so that their samples can go out again at once.
 void Training::carry_out(std::span<const Answer> answers) {
   sync::Decision decision = answers.front().decision;
-  for (const Answer& next : answers.subspan(1)) append(decision, next.decision);
+  for (const Answer& next : answers.subspan(1)) append_decision(decision, next.decision);
   protocol::Decide decide;
   const bool has_updates = !decision.apply.empty();
   apply(decision.apply, decide);
