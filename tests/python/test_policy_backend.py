@@ -221,6 +221,21 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     assert servers.differences == ["changed_gradients"] * (change == "negate")
 
 
+@pytest.mark.parametrize("change", [None, "drop", "nan"])
+def test_a_push_sees_changes_of_a_gradient_that_pytorch_stages(monkeypatch, change):
+    monkeypatch.setattr("paceline._state.tensors._BUCKET", 3)
+    model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.Linear(3, 3, bias=False))
+    weight = model[1].weight = torch.nn.Parameter(torch.ones(3, 3).t())  # Its gradient is strided too.
+    session, servers = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(model.parameters(), lr=1))
+    session.begin_iteration(session.next_window().iterations[0])
+    model(torch.randn(8, 2)).pow(3).sum().backward()
+    weight.grad = {None: weight.grad, "drop": None, "nan": weight.grad * torch.nan}[change]
+    optimizer.step()
+    expected = torch.zeros(3, 3) if change == "drop" else weight.grad
+    torch.testing.assert_close(servers.vector[9:18].view(3, 3), expected, equal_nan=True)
+    assert servers.differences == ["changed_gradients"] * bool(change)
+
+
 @pytest.mark.parametrize(
     "clip, limits",
     [

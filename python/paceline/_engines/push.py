@@ -144,11 +144,10 @@ class Push:
         """Compares with the end of the backward pass."""
         if [*map(self._sums.get, sums, sums.values())] != [*sums.values()]:
             return True
-        pairs = [
-            total for index in others.keys() & self._other_sums for total in (self._other_sums[index], others[index])
-        ]
-        fetched = transfers.numbers(pairs) if pairs else []
-        return fetched[::2] != fetched[1::2] and math.isfinite(sum(fetched[1::2]))
+        noted = list(sums.keys() & self._other_sums)
+        now = [others[index] if index in others else torch.zeros((), dtype=torch.float32) for index in noted]
+        fetched = transfers.numbers([*map(self._other_sums.__getitem__, noted), *now]) if noted else []
+        return any(map(_differ, fetched, fetched[len(noted) :]))
 
     def _withdraw(self) -> bool:
         """Returns whether buckets have left."""
@@ -185,6 +184,10 @@ class Push:
             self._worker.write(host, factor)
         if final_from is not None:
             self._worker.announce(final_from)
+
+
+def _differ(before: float, now: float) -> bool:
+    return before != now and not (math.isnan(before) and math.isnan(now))
 
 
 def _sum(gradient: torch.Tensor) -> torch.Tensor:
