@@ -29,6 +29,8 @@ using std::sqrt;
 
 // Floats that pass through all stages of a kernel together, so that they stay in the L1 cache.
 inline constexpr Index kStrip = 1024;
+// For a kernel that computes little. The memory then works during all its stages.
+inline constexpr Index kShortStrip = 256;
 
 // Eight lanes that do the same work. A thread computes one of kLaneGroups parts of them.
 using FloatLanes = float __attribute__((vector_size(32)));
@@ -100,6 +102,17 @@ Word team_word_sum(Word count, const Term& term) {
   Word sum = 0;
   for (Word i = 0; i < count; ++i) sum += term(i);
   return sum;
+}
+
+// Asks early for the memory one page after these values. The CPU's own prefetcher stops at the end
+// of each page. Any address is allowed.
+template <typename Value>
+void prefetch_after(const Value* values, Index count) {
+  constexpr Index kPage = 4096;
+  constexpr Index kLine = 64;
+  const std::uintptr_t first = reinterpret_cast<std::uintptr_t>(values) + kPage;
+  for (Index at = 0; at < count * sizeof(Value); at += kLine)
+    __builtin_prefetch(reinterpret_cast<const void*>(first + at));  // NOLINT: it is no object.
 }
 
 // Copies floats that this team will not read again. With `streams` they bypass the caches, which

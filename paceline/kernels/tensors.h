@@ -77,8 +77,8 @@ Word checksum_of(const typename Format::Stored* values, Index first, Index count
   });
 }
 
-// Converts and scales tensors into the vector, and takes their digests. It needs kStrip floats of
-// scratch memory.
+// Converts and scales tensors into the vector, and takes their digests. It needs kShortStrip floats
+// of scratch memory.
 struct Gather {
   const Slice* slices;
   Digest* digests;
@@ -94,12 +94,13 @@ struct Gather {
     const Slice slice = slices[block];
     const float scale = factor;
     Digest digest;
-    for (Index at = 0; at < slice.count; at += kStrip) {
-      const Index count = min(kStrip, slice.count - at);
+    for (Index at = 0; at < slice.count; at += kShortStrip) {
+      const Index count = min(kShortStrip, slice.count - at);
       if (slice.tensor == nullptr) {
         for_values(count, [=](Index i) { scratch[i] = 0; });
       } else {
         const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
+        prefetch_after(values, count);
         for_values(count, [=](Index i) { scratch[i] = Format::widen(values[i]) * scale; });
         digest.checksum += checksum_of<Format>(values, slice.first + at, count);
         digest.squares += squares_of(scratch, count);
@@ -111,7 +112,7 @@ struct Gather {
 };
 
 // Scales and converts the vector into tensors, and takes the checksums of their new values. It
-// needs kStrip floats of scratch memory.
+// needs kShortStrip floats of scratch memory.
 struct Scatter {
   const Slice* slices;
   Digest* digests;
@@ -128,10 +129,11 @@ struct Scatter {
     const Slice slice = slices[block];
     const float scale = factor;
     Digest digest;
-    for (Index at = 0; slice.tensor != nullptr && at < slice.count; at += kStrip) {
-      const Index count = min(kStrip, slice.count - at);
+    for (Index at = 0; slice.tensor != nullptr && at < slice.count; at += kShortStrip) {
+      const Index count = min(kShortStrip, slice.count - at);
       const float* const flat = slice.flat + at;
       Stored* values = static_cast<Stored*>(slice.tensor) + slice.first + at;
+      prefetch_after(flat, count);
       if constexpr (sizeof(Stored) == sizeof(float)) {
         for_values(count, [=](Index i) { scratch[i] = flat[i] * scale; });
         team_copy(scratch, values, count, streams);
@@ -159,7 +161,12 @@ struct Checksum {
     const Slice slice = slices[block];
     if (slice.tensor == nullptr) return;
     const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first;
-    const Word checksum = checksum_of<Format>(values, slice.first, slice.count);
+    Word checksum = 0;
+    for (Index at = 0; at < slice.count; at += kShortStrip) {
+      const Index count = min(kShortStrip, slice.count - at);
+      prefetch_after(values + at, count);
+      checksum += checksum_of<Format>(values + at, slice.first + at, count);
+    }
     for_tasks(1, [&](Index) { digests[block].checksum = checksum; });
   }
 };

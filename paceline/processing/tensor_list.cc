@@ -37,7 +37,7 @@ class Pass {
   std::vector<kernels::Digest> run(Processor& processor, Options... options) const {
     std::vector<kernels::Digest> of_slices(slices_.size());
     processor.run(Kernel{slices_.data(), of_slices.data(), options...},
-                  {slices_.size(), floats_, kernels::kStrip});
+                  {slices_.size(), floats_, kernels::kShortStrip});
     std::vector<kernels::Digest> digests(tensor_count_);
     for (std::size_t i = 0; i < slices_.size(); ++i) {
       digests[owners_[i]].checksum += of_slices[i].checksum;
