@@ -1,5 +1,6 @@
 #include "python/worker/host_tensors.h"
 
+#include "paceline/base/text.h"
 #include "paceline/runtime/threaded_processor.h"
 
 namespace paceline::python {
@@ -48,6 +49,14 @@ nb::object capsule_of(nb::handle tensor) {
   }
 }
 
+void check_size(const processing::TensorView& view, std::size_t end) {
+  if (view.offset + view.count == end) return;
+  raise({Code::InvalidArgument,
+         cat("a tensor has changed its size from ", end - view.offset, " to ", view.count,
+             " values after the run has laid out the model"),
+         "resize the parameters before the first batch"});
+}
+
 using Pass = std::vector<kernels::Digest> (*)(processing::Processor&,
                                               std::span<const processing::TensorView>,
                                               processing::FlatVector, float);
@@ -67,6 +76,9 @@ std::vector<kernels::Word> run_pass(const HostTensors& self, const std::vector<F
 
 HostTensors::HostTensors(const nb::list& tensors, const nb::sequence& offsets,
                          const std::vector<std::size_t>& indices) {
+  static const nb::handle untyped_storage =  // NOLINT(readability-identifier-naming)
+      PyUnicode_InternFromString("untyped_storage");
+  const std::size_t offset_count = nb::len(offsets);
   for (const nb::handle tensor : tensors) {
     const std::size_t position = views_.size();
     const std::size_t index = indices.empty() ? position : indices.at(position);
@@ -76,13 +88,18 @@ HostTensors::HostTensors(const nb::list& tensors, const nb::sequence& offsets,
           {.offset = offset, .count = nb::cast<std::size_t>(offsets[index + 1]) - offset});
       continue;
     }
-    const nb::object& capsule = capsules_.emplace_back(capsule_of(tensor));
+    const nb::object capsule = capsule_of(tensor);
     const void* const exported =
         capsule.is_valid() ? nb::borrow<nb::capsule>(capsule).data("dltensor") : nullptr;
     const auto view = exported != nullptr ? view_of(*static_cast<const DlTensor*>(exported), offset)
                                           : std::nullopt;
     views_.push_back(view.value_or(processing::TensorView{}));
-    if (!view) others_.push_back(position);
+    if (!view) {
+      others_.push_back(position);
+      continue;
+    }
+    storages_.push_back(tensor.attr(untyped_storage)());
+    if (index + 1 < offset_count) check_size(*view, nb::cast<std::size_t>(offsets[index + 1]));
   }
 }
 

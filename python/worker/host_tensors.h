@@ -14,7 +14,8 @@ namespace paceline::python {
 class HostTensors {
  public:
   // A tensor with index i begins at offsets[i] of a flat vector. None stands for zeros up to
-  // offsets[i + 1]. Without `indices`, a tensor's index is its position in the list.
+  // offsets[i + 1]. Without `indices`, a tensor's index is its position in the list. Raises
+  // InvalidArgument if a tensor does not end at the next offset.
   HostTensors(const nb::list& tensors, const nb::sequence& offsets,
               const std::vector<std::size_t>& indices);
 
@@ -25,7 +26,8 @@ class HostTensors {
   const std::vector<std::size_t>& others() const { return others_; }
 
  private:
-  std::vector<nb::object> capsules_;
+  // A capsule keeps only its tensor, whose storage an assignment to `.data` would free.
+  std::vector<nb::object> storages_;
   std::vector<processing::TensorView> views_;
   std::vector<std::size_t> others_;
 };

@@ -4,9 +4,11 @@ import itertools
 
 import pytest
 import torch
+from torch.multiprocessing.reductions import StorageWeakRef
 from torch.utils.dlpack import to_dlpack
 
 from paceline._worker import HostTensors
+from paceline.errors import InvalidArgument
 
 TYPES = [torch.float32, torch.float64, torch.bfloat16, torch.float16]
 SHAPES = [(), (3, 5), (1025,), (300, 301)]  # The last one has two blocks.
@@ -58,6 +60,20 @@ def test_none_is_zeros_and_other_tensors_are_left_to_the_caller():
     views.gather([to_dlpack(vector)])
     assert views.others == [0, 1, 2, 3]
     assert vector.tolist() == [7] * 16 + [0] * 4 + [2] * 4
+
+
+def test_the_memory_outlives_an_assignment_to_data():
+    tensor = torch.ones(4)
+    storage, views = StorageWeakRef(tensor.untyped_storage()), views_of([tensor])
+    tensor.data = torch.zeros(4)
+    assert not storage.expired()
+    del views
+    assert storage.expired()
+
+
+def test_a_tensor_that_has_grown_is_refused():
+    with pytest.raises(InvalidArgument, match="size from 4 to 6"):
+        HostTensors([torch.ones(6), torch.ones(4)], [0, 4, 8])
 
 
 def test_a_vector_that_is_too_short_is_refused():
