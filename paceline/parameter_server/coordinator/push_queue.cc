@@ -146,6 +146,14 @@ std::vector<Push> PushQueue::take_fitting(std::vector<Push>& pushes, const SizeO
 }
 
 std::vector<PendingPush> PushQueue::take_one_step(std::vector<PendingPush>& pushes) const {
+  // A skipped step moves nothing, so its samples must not add to the rate of the others.
+  const auto skipped = std::ranges::find_if(
+      pushes, [](const PendingPush& push) { return push.reduction.weight == 0; });
+  if (skipped != pushes.end()) {
+    std::vector<PendingPush> alone{std::move(*skipped)};
+    pushes.erase(skipped);
+    return alone;
+  }
   return take_fitting(pushes, [](const PendingPush& push) {
     return Size{count_of(push.trained), push.first.planned};
   });

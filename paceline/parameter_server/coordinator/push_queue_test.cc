@@ -16,9 +16,12 @@ class PushQueueTest : public CoordinatorTest {
   static PushId push_id(std::uint32_t worker, Step step) {
     return {{worker}, Incarnation{1} + worker, step};
   }
-  std::vector<protocol::Decide> push(std::uint32_t worker, Step step) {
-    const protocol::Held report{
-        .push = push_id(worker, step), .samples = 2, .update_nanoseconds = kUpdate.count()};
+  std::vector<protocol::Decide> push(std::uint32_t worker, Step step,
+                                     std::optional<double> weight = {}) {
+    const protocol::Held report{.push = push_id(worker, step),
+                                .samples = 2,
+                                .reduction = {weight},
+                                .update_nanoseconds = kUpdate.count()};
     say(server_node(0), report);
     return sent<protocol::Decide>(say(server_node(1), report));
   }
@@ -41,6 +44,14 @@ TEST_F(PushQueueTest, PushesThatArriveDuringAnUpdateBecomeTheNextOne) {
   EXPECT_FLOAT_EQ(decide.updates[0].share, 2.0F / 3);
   EXPECT_THAT(decide.recipients, SizeIs(2));
   EXPECT_FALSE(decide.is_barrier);
+}
+
+TEST_F(PushQueueTest, ASkippedStepAddsNothingToTheRateOfAnother) {
+  EXPECT_THAT(push(1, 0, 2), IsEmpty());
+  EXPECT_THAT(push(2, 0, 0), IsEmpty());
+  const protocol::Update update = wait(kUpdate).at(0).updates.back();
+  EXPECT_THAT(update.pushes, ElementsAre(push_id(1, 0)));
+  EXPECT_FLOAT_EQ(update.share, 1.0F / 3);
 }
 
 TEST_F(PushQueueTest, TheWaitingPushOfALostWorkerIsDropped) {
