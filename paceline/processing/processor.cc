@@ -1,6 +1,7 @@
 #include "paceline/processing/processor.h"
 
 #include <algorithm>
+#include <cstdint>
 
 #include "paceline/base/check.h"
 #include "paceline/kernels/vectors.h"
@@ -36,8 +37,10 @@ Launch launch_over(std::size_t floats) {
 
 void copy(Processor& processor, std::span<const float> from, std::span<float> to) {
   PACELINE_CHECK(from.size() == to.size(), "a place for each value");
-  processor.run(kernels::Copy{from.data(), to.data(), to.size(), should_stream(to.size())},
-                launch_over(to.size()));
+  // A model's tensor that maps a file may begin at any byte, and streaming needs whole floats.
+  const bool is_aligned = reinterpret_cast<std::uintptr_t>(to.data()) % sizeof(float) == 0;
+  const bool streams = is_aligned && should_stream(to.size());
+  processor.run(kernels::Copy{from.data(), to.data(), to.size(), streams}, launch_over(to.size()));
 }
 
 void fill(Processor& processor, std::span<float> values, float value) {

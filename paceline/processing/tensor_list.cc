@@ -1,6 +1,7 @@
 #include "paceline/processing/tensor_list.h"
 
 #include <algorithm>
+#include <cstdint>
 
 #include "paceline/base/check.h"
 #include "paceline/kernels/vectors.h"
@@ -79,7 +80,12 @@ std::vector<kernels::Digest> gather(Processor& processor, std::span<const Tensor
 std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
                                      FlatVector flat, float factor) {
   PACELINE_CHECK(fits(tensors, flat), "a place for each tensor");
-  return Pass(tensors, flat).run<kernels::Scatter>(processor, factor, should_stream(size_of(flat)));
+  // A tensor that maps a file may begin at any byte, and streaming needs whole floats.
+  const bool is_aligned = std::ranges::all_of(tensors, [](const TensorView& tensor) {
+    return reinterpret_cast<std::uintptr_t>(tensor.values) % sizeof(float) == 0;
+  });
+  const bool streams = is_aligned && should_stream(size_of(flat));
+  return Pass(tensors, flat).run<kernels::Scatter>(processor, factor, streams);
 }
 
 std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors) {

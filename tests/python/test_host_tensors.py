@@ -79,3 +79,14 @@ def test_a_tensor_that_has_grown_is_refused():
 def test_a_vector_that_is_too_short_is_refused():
     with pytest.raises(ValueError, match="exceeds the vector"):
         views_of([torch.ones(4)]).scatter([to_dlpack(torch.ones(3))])
+
+
+@pytest.mark.parametrize("dtype", TYPES)
+def test_a_tensor_may_begin_at_any_byte(dtype):
+    """Transformers maps the weights from their file, whose header has any length. A large copy bypasses the caches."""
+    vector = torch.arange(1 << 20).remainder(251).float()
+    memory = bytearray(len(vector) * dtype.itemsize + 3)
+    tensor = torch.frombuffer(memory, dtype=dtype, offset=3)
+    sums, gathered = views_of([tensor]).scatter([to_dlpack(vector)]), torch.empty_like(vector)
+    assert views_of([tensor]).gather([to_dlpack(gathered)]) == views_of([tensor]).checksums() == sums
+    assert torch.equal(gathered, vector)
