@@ -360,9 +360,7 @@ def test_rows_without_a_loss_need_no_reference_and_say_that_they_measure_only_ti
 
 def test_every_cell_has_run(load):
     rows, runs = load("rows"), load("results").Results.load().runs
-    cells, real_size = (rows.cells_of(list(part.values())) for part in (rows.TRAINING_ROWS, rows.REAL_SIZE_ROWS))
-    if any(cell.key in runs for cell in real_size):  # Otherwise the page says that these rows have not run.
-        cells += real_size
+    cells = rows.cells_of(list(rows.ROWS.values()))
     missing = [cell.key for cell in cells if cell.key not in runs]
     assert not missing, "run bench/fleet --resume"
 
