@@ -12,7 +12,7 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 ALGORITHMS = {"sync", "optim", "compression"}
 PURE = ALGORITHMS | {"kernels", "base", "processing", "protocol", "core"}
-LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "monitoring/report", "runtime"}
+LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "cuda", "monitoring/report", "runtime"}
 # The roles see them only through parameter_server/push/codes.h.
 CODES = {"coding", "parameter_server/push/coded"}
 MAY_INCLUDE = {
@@ -32,6 +32,7 @@ MAY_INCLUDE = {
     "os": {"base"},
     "net": {"base", "protocol", "os"},
     "store": PURE | {"os", "net", "parameter_server", "cluster"},
+    "cuda": {"kernels", "base", "processing", "os", "store"},
     "monitoring/report": PURE | {"os", "store", "lockstep"},
     "monitoring/dashboard": PURE | {"monitoring/report"},
     "monitoring/server": LIVE | {"monitoring/dashboard"},
@@ -51,7 +52,7 @@ TREE_PREFIX = re.compile(r"^(paceline|tests/fixtures|tests/fuzz|tests)/")
 FORBIDDEN_IN_TRAIN = re.compile(r'#include\s*[<"](fmt|google/protobuf)/')
 # Only os/ and tests call the operating system, so that a port to another one changes only os/.
 SYSTEM = re.compile(
-    r'#include\s*<((sys|linux|net|netinet|arpa)/|(unistd|fcntl|poll|signal|termios|netdb|ifaddrs|malloc|pthread)\.h)|"/(proc|sys)/'
+    r'#include\s*<((sys|linux|net|netinet|arpa)/|(unistd|fcntl|poll|signal|termios|netdb|ifaddrs|malloc|pthread|dlfcn)\.h)|"/(proc|sys)/'
 )
 TEST_SUPPORT = re.compile(r"(.*_test\.cc|test_.*\.h|testing\.h|raw_socket\.h)")
 # nlohmann's parser has no limits. Only base/json.cc and tests may call it.

@@ -56,11 +56,18 @@ struct GradientResult {
   std::optional<double> squared_norm{};
 };
 
+// Says where a model lies.
+struct ModelDevice {
+  const void* address = nullptr;  // Of some weights on an accelerator. Null for the CPU.
+  std::vector<std::string> nvrtc_folders = {};  // Folders with the CUDA libraries of its framework.
+};
+
 // A source is a model with its data: it turns parameters into a gradient. ModelTrainer makes a
 // Trainer of it. A source keeps no state of the training, so simulated workers can share one.
 class GradientSource {
  public:
   virtual ~GradientSource() = default;
+  virtual ModelDevice device() const { return {}; }
   // Counts the floats in the flat parameter vector.
   virtual std::uint64_t parameter_count() const = 0;
   // Lists the tensors of the flat vector, in order.

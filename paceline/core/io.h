@@ -215,6 +215,10 @@ struct Compute {
   std::vector<Payload> exact_parameters = {};
   double share = 1;  // Share of a batch's samples that each gradient covers.
   std::vector<Table> tables = {};
+  // [shards] or empty. The gradient is the input of another kernel, and is not sent itself.
+  std::vector<bool> unsent = {};
+
+  bool is_unsent(std::size_t shard) const { return shard < unsent.size() && unsent[shard]; }
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
 // encoder->more(). The answer is MoreComputed. A worker never asks while a gradient is being

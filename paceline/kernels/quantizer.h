@@ -31,13 +31,16 @@ struct Quantizer {
       const Index at = index * kQuantizedBlock;
       const Index length = min(kQuantizedBlock, count - at);
       Block block;
+      PACELINE_ROLLED
       for (Index i = 0; i < length; ++i) block[i] = value(at + i);
+      PACELINE_ROLLED
       for (Index i = length; i < kQuantizedBlock; ++i) block[i] = 0;
       const Word own =
           thread_max(kQuantizedBlock, [&](Index i) { return magnitude_bits(block[i]); });
       if (!is_finite(2 * float_of(own))) return own;
       encode_block(block, float_of(own), bytes + size(at));
       decode_block(bytes + size(at), block);
+      PACELINE_ROLLED
       for (Index i = 0; i < length; ++i) take(at + i, block[i]);
       return own;
     });
@@ -51,6 +54,7 @@ struct Quantizer {
       if (at + kQuantizedBlock <= count) return decode_block(bytes + size(at), values + at);
       Block block;
       decode_block(bytes + size(at), block);
+      PACELINE_ROLLED
       for (Index i = 0; at + i < count; ++i) values[at + i] = block[i];
     });
   }
@@ -68,9 +72,11 @@ struct Quantizer {
     memcpy(bytes, &scale, sizeof scale);
     bytes += sizeof scale;
     if (bits == 4) {
+      PACELINE_ROLLED
       for (Index i = 0; i < kHalf; ++i)
         bytes[i] = static_cast<Byte>(code(i) + 16 * code(i + kHalf));
     } else {
+      PACELINE_ROLLED
       for (Index i = 0; i < kQuantizedBlock; ++i) bytes[i] = static_cast<Byte>(code(i));
     }
   }
@@ -82,11 +88,13 @@ struct Quantizer {
     const int zero = zero_point();
     const auto value = [&](int code) { return scale * static_cast<float>(code - zero); };
     if (bits == 4) {
+      PACELINE_ROLLED
       for (Index i = 0; i < kHalf; ++i) {
         values[i] = value(bytes[i] & 15);
         values[i + kHalf] = value(bytes[i] >> 4);
       }
     } else {
+      PACELINE_ROLLED
       for (Index i = 0; i < kQuantizedBlock; ++i) values[i] = value(bytes[i]);
     }
   }

@@ -122,6 +122,17 @@ class Rule {
   bool moves() const { return kind_ != Kind::Keep; }
   bool trains() const { return kind_ > Kind::Buffer; }
 
+  // Calls visit(pointer) for each vector of the state. It may change the pointer.
+  template <typename Visit>
+  void visit_state(const Visit& visit) {
+    if (kind_ == Kind::Momentum) visit(momentum_.velocity);
+    if (kind_ == Kind::Nesterov) visit(nesterov_.velocity);
+    if (kind_ == Kind::Adagrad) visit(adagrad_.sum);
+    if (kind_ != Kind::Adam && kind_ != Kind::SparseAdam) return;
+    visit(kind_ == Kind::Adam ? adam_.mean : sparse_adam_.mean);
+    visit(kind_ == Kind::Adam ? adam_.mean_square : sparse_adam_.mean_square);
+  }
+
   // Moves `count` weights, whose state begins at index `first`.
   void apply(float* weights, const float* gradient, Index first, Index count) const {
     const auto run = [=](const auto step) {

@@ -55,6 +55,7 @@ class SignBlocks {
     transform([&](Index i, FloatLanes& entry) { entry = entries_[i]; });
     flip_and_transform(flips + kSignBlock,
                        [&](Index i, FloatLanes& entry) { entry = entries_[i]; });
+    PACELINE_ROLLED
     for (Index i = 0; i < kSignBlock; ++i) {
       const FloatLanes entry = entries_[i] * flips[i];
       if (place(i) + kWidth <= count) {
@@ -73,6 +74,7 @@ class SignBlocks {
   Index word_offset(Index word) const { return (word * kSignLanes + lane_) * sizeof(Word); }
 
   void load_padded(const float* values, Index count) {
+    PACELINE_ROLLED
     for (Index i = 0; i < kSignBlock; ++i) {
       entries_[i] = FloatLanes{};
       if (place(i) < count)
@@ -108,7 +110,9 @@ class SignBlocks {
   template <typename Load>
   void transform(const Load& load) {
     const auto reload = [&](Index i, FloatLanes& entry) { entry = entries_[i]; };
+    PACELINE_ROLLED
     for (Index i = 0; i < kSignBlock; i += 8) butterflies_in_registers<8, 1>(i, load);
+    PACELINE_ROLLED
     for (Index i = 0; i < 8; ++i) butterflies_in_registers<kSignBlock / 8, 8>(i, reload);
   }
 
@@ -123,6 +127,7 @@ class SignBlocks {
   void pack(Byte* tile) const {
     FloatLanes squares{};
     FloatLanes magnitudes{};
+    PACELINE_ROLLED
     for (Index word = 0; word < kSignBlock / kWordBits; ++word) {
       WordLanes signs{};
       for (Index i = word * kWordBits; i < (word + 1) * kWordBits; ++i) {
@@ -154,6 +159,7 @@ class SignBlocks {
     for (Index lane = 0; lane < kWidth; ++lane) words[lane] = bits_of(from_bfloat16(halves[lane]));
     WordLanes scales;
     copy_lanes(&scales, words);
+    PACELINE_ROLLED
     for (Index word = 0; word < kSignBlock / kWordBits; ++word) {
       WordLanes signs;
       copy_lanes(&signs, tile + word_offset(word));

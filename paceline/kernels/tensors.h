@@ -68,13 +68,20 @@ void visit_format(Element element, const Visit& visit) {
 
 // `values` begins at index `first` of its tensor. The shift keeps two changes of sign from
 // cancelling each other, and each index has its own odd factor.
+//
+// The checksum is that of the values times `unscaling`, as a GradScaler would store them.
 template <typename Format>
-Word checksum_of(const typename Format::Stored* values, Index first, Index count) {
+Word checksum_of(const typename Format::Stored* values, Index first, Index count,
+                 float unscaling = 1) {
   const Word first_factor = 2 * static_cast<Word>(first) + 1;
-  return team_word_sum(static_cast<Word>(count), [=](Word i) {
-    const Word bits = Format::fold(values[i]);
-    return (bits ^ (bits >> 15U)) * (first_factor + 2 * i);
-  });
+  const auto sum = [=](const auto value) {
+    return team_word_sum(static_cast<Word>(count), [=](Word i) {
+      const Word bits = Format::fold(value(i));
+      return (bits ^ (bits >> 15U)) * (first_factor + 2 * i);
+    });
+  };
+  if (unscaling == 1) return sum([=](Word i) { return values[i]; });
+  return sum([=](Word i) { return Format::narrow(Format::widen(values[i]) * unscaling); });
 }
 
 // Converts and scales tensors into the vector, and takes their digests. It needs kShortStrip floats
@@ -83,6 +90,7 @@ struct Gather {
   const Slice* slices;
   Digest* digests;
   float factor;
+  float unscaling;  // See checksum_of().
   bool streams;
 
   void operator()(Index block, float* scratch) const {
@@ -102,7 +110,7 @@ struct Gather {
         const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
         prefetch_after(values, count);
         for_values(count, [=](Index i) { scratch[i] = Format::widen(values[i]) * scale; });
-        digest.checksum += checksum_of<Format>(values, slice.first + at, count);
+        digest.checksum += checksum_of<Format>(values, slice.first + at, count, unscaling);
         digest.squares += squares_of(scratch, count);
       }
       team_copy(scratch, slice.flat + at, count, streams);
@@ -151,6 +159,7 @@ struct Scatter {
 struct Checksum {
   const Slice* slices;
   Digest* digests;
+  float unscaling;  // See checksum_of().
 
   void operator()(Index block, float*) const {
     visit_format(slices[block].element, [&](auto format) { run(format, block); });
@@ -159,15 +168,14 @@ struct Checksum {
   template <typename Format>
   void run(Format, Index block) const {
     const Slice slice = slices[block];
-    if (slice.tensor == nullptr) return;
-    const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first;
-    Word checksum = 0;
-    for (Index at = 0; at < slice.count; at += kShortStrip) {
+    Digest digest;
+    for (Index at = 0; slice.tensor != nullptr && at < slice.count; at += kShortStrip) {
       const Index count = min(kShortStrip, slice.count - at);
-      prefetch_after(values + at, count);
-      checksum += checksum_of<Format>(values + at, slice.first + at, count);
+      const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
+      prefetch_after(values, count);
+      digest.checksum += checksum_of<Format>(values, slice.first + at, count, unscaling);
     }
-    for_tasks(1, [&](Index) { digests[block].checksum = checksum; });
+    for_tasks(1, [&](Index) { digests[block] = digest; });
   }
 };
 

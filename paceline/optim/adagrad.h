@@ -17,6 +17,7 @@
 // batch moves as it does on one machine. Without momentum, a stale gradient needs no correction.
 namespace paceline::optim {
 
+// The state is the vector s and the scalar t.
 class Adagrad final : public Optimizer {
  public:
   // `config` must have passed check().
@@ -24,12 +25,11 @@ class Adagrad final : public Optimizer {
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-  // Returns the vector s and the scalar t.
-  OptimizerState state() override { return {{sum_.span()}, {&steps_, 1}}; }
 
  private:
+  std::span<float> scalars() override { return {&steps_, 1}; }
+
   OptimizerConfig config_;
-  processing::Vector sum_;
   float steps_ = 0;
 };
 

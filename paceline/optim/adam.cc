@@ -5,11 +5,7 @@
 namespace paceline::optim {
 
 Adam::Adam(const OptimizerConfig& config, std::size_t size, processing::Processor& processor)
-    : Optimizer(size, processor),
-      config_(config),
-      mean_(processor.allocate(size)),
-      mean_square_(processor.allocate(size)),
-      scalars_(2) {}
+    : Optimizer(size, 2, processor), config_(config), scalars_(2) {}
 
 kernels::Rule Adam::begin(float lr, const Backdating& backdating) {
   float& steps = scalars_[0];
@@ -26,8 +22,8 @@ kernels::Rule Adam::begin(float lr, const Backdating& backdating) {
   const double filled = 1 - std::pow(beta1, t + kBackdating * backdating.behind);
   const bool is_decoupled = config_.name == "adamw";
   kernels::AdamStep step{
-      .mean = mean_.data(),
-      .mean_square = mean_square_.data(),
+      .mean = vector(0).data(),
+      .mean_square = vector(1).data(),
       .of_mean = mean,
       .beta2 = static_cast<float>(beta2),
       .one_minus_beta2 = static_cast<float>(1 - beta2),
@@ -42,7 +38,5 @@ kernels::Rule Adam::begin(float lr, const Backdating& backdating) {
   deferred_decay = static_cast<float>(decay - (1 - static_cast<double>(step.shrink)));
   return step;
 }
-
-OptimizerState Adam::state() { return {{mean_.span(), mean_square_.span()}, scalars_}; }
 
 }  // namespace paceline::optim

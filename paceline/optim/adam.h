@@ -30,6 +30,7 @@
 // the gradient, which is scaled up.
 namespace paceline::optim {
 
+// The state's vectors are m and v.
 class Adam final : public Optimizer {
  public:
   // `config` must have passed check(). Its name selects adam or adamw.
@@ -40,13 +41,11 @@ class Adam final : public Optimizer {
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-  // Returns the vectors m and v, and the scalars t and the pending decay.
-  OptimizerState state() override;
 
  private:
+  std::span<float> scalars() override { return scalars_; }
+
   OptimizerConfig config_;
-  processing::Vector mean_;         // m
-  processing::Vector mean_square_;  // v
   // Holds t and the pending decay. Like all state, t is a float. It stops growing after 2^24
   // updates, long after both bias corrections have reached 1.
   std::vector<float> scalars_;

@@ -11,6 +11,7 @@
 #include "paceline/optim/sgd.h"
 #include "paceline/optim/sparse_adam.h"
 #include "paceline/optim/update.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::optim {
 namespace {
@@ -140,6 +141,21 @@ Status check_change(const OptimizerConfig& first, const OptimizerConfig& later) 
                    "make the optimizer with a momentum above 0");
   }
   return check(later);
+}
+
+Optimizer::Optimizer(std::size_t size, std::size_t vectors, processing::Processor& processor)
+    : size_(size), processor_(processor) {
+  while (vectors_.size() < vectors) vectors_.push_back(processor.allocate(size));
+}
+
+OptimizerState Optimizer::state() {
+  OptimizerState state{.scalars = scalars()};
+  for (processing::Vector& each : vectors_) state.vectors.push_back(each.span());
+  return state;
+}
+
+void Optimizer::relocate() {
+  for (processing::Vector& each : vectors_) processing::relocate(processor_, each);
 }
 
 void Optimizer::step(std::span<float> parameters, std::span<const float> gradient, float lr,

@@ -32,7 +32,7 @@ struct OptimizerConfig {
   bool operator==(const OptimizerConfig&) const = default;
 };
 
-// Views all state that the next update depends on. The caller may read it or write it in place.
+// Views all state that the next update depends on. A kernel may read it or write it in place.
 struct OptimizerState {
   std::vector<std::span<float>> vectors;  // [size] each: a number for each parameter
   std::span<float> scalars;               // the same for all of them
@@ -43,9 +43,8 @@ struct OptimizerState {
 // The class is not thread-safe: a shard has one owner.
 class Optimizer {
  public:
-  // The processor holds the state, and outlives the optimizer.
-  Optimizer(std::size_t size, processing::Processor& processor)
-      : size_(size), processor_(processor) {}
+  // The processor holds the `vectors` of the state, and outlives the optimizer.
+  Optimizer(std::size_t size, std::size_t vectors, processing::Processor& processor);
   virtual ~Optimizer() = default;
 
   // Applies one update in place, in one pass over memory. `parameters` and `gradient` are [size]
@@ -64,12 +63,20 @@ class Optimizer {
   std::size_t size() const { return size_; }
 
   // Returns the state for a checkpoint. The number and sizes of the views depend only on the config
-  // and the size. The views live as long as the optimizer.
-  virtual OptimizerState state() = 0;
+  // and the size.
+  OptimizerState state();
+  void relocate();  // See processing::relocate(). It ends the life of those views.
+
+ protected:
+  std::span<float> vector(std::size_t index) { return vectors_[index].span(); }
+  std::size_t vector_count() const { return vectors_.size(); }
 
  private:
+  virtual std::span<float> scalars() { return {}; }
+
   std::size_t size_;
   processing::Processor& processor_;
+  std::vector<processing::Vector> vectors_;
 };
 
 // `size` is the number of floats in the shard. Errors name the key, such as "optimizer.momentum".

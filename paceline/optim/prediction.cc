@@ -4,6 +4,7 @@
 
 #include "paceline/base/check.h"
 #include "paceline/kernels/vectors.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::optim {
 namespace {
@@ -41,8 +42,9 @@ Result<Prediction> Prediction::make(std::span<const OptimizerConfig> configs, st
 
 void Prediction::reset(std::span<float> weights, std::span<const float> pulled) {
   PACELINE_CHECK(weights.size() == start_.size() && pulled.size() == start_.size(), "one shard");
+  processing::relocate(*processor_, start_);
   processing::copy(*processor_, pulled, weights);
-  processing::copy(*processor_, pulled, start_.span());
+  processing::copy(*processor_, weights, start_.span());
 }
 
 void Prediction::rebase(std::span<float> weights, std::span<const float> pulled) {

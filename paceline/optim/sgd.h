@@ -19,6 +19,7 @@
 // average out. adamw has no such limit.
 namespace paceline::optim {
 
+// The state is the velocity, or nothing if the first momentum was 0.
 class SGD final : public Optimizer {
  public:
   // `config` must have passed check().
@@ -26,13 +27,9 @@ class SGD final : public Optimizer {
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-  // Returns the velocity, or nothing if the first momentum was 0.
-  OptimizerState state() override;
 
  private:
   OptimizerConfig config_;
-  bool has_velocity_;
-  processing::Vector velocity_;  // [size]; empty without momentum
 };
 
 }  // namespace paceline::optim

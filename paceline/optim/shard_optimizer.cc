@@ -66,6 +66,7 @@ void ShardOptimizer::begin(float lr, float share, const Backdating& backdating,
     const auto [rate, config, skipped] =
         scheduled.empty() ? Hyperparameters{1, configs_[part.group]} : scheduled[part.group];
     if (std::ranges::binary_search(skipped, index)) continue;
+    part.optimizer->relocate();
     part.optimizer->set_config(config);
     part.rule = part.optimizer->begin(lr * rate, backdating);
   }

@@ -10,8 +10,8 @@ kernels::Rule SparseAdam::begin(float lr, const Backdating& backdating) {
   const double correction =
       std::sqrt(1 - std::pow(config_.beta2, t)) / (1 - std::pow(config_.beta1, t));
   return kernels::SparseAdamStep{
-      .mean = mean_.data(),
-      .mean_square = mean_square_.data(),
+      .mean = vector(0).data(),
+      .mean_square = vector(1).data(),
       .factor = static_cast<float>(backdating.rate),
       .one_minus_beta1 = static_cast<float>(1 - config_.beta1),
       .one_minus_beta2 = static_cast<float>(1 - config_.beta2),

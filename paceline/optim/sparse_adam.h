@@ -17,24 +17,20 @@
 // is touched, so they are not backdated.
 namespace paceline::optim {
 
+// The state is the vectors m and v, and the scalar t.
 class SparseAdam final : public Optimizer {
  public:
   // `config` must have passed check().
   SparseAdam(const OptimizerConfig& config, std::size_t size, processing::Processor& processor)
-      : Optimizer(size, processor),
-        config_(config),
-        mean_(processor.allocate(size)),
-        mean_square_(processor.allocate(size)) {}
+      : Optimizer(size, 2, processor), config_(config) {}
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-  // Returns the vectors m and v, and the scalar t.
-  OptimizerState state() override { return {{mean_.span(), mean_square_.span()}, {&steps_, 1}}; }
 
  private:
+  std::span<float> scalars() override { return {&steps_, 1}; }
+
   OptimizerConfig config_;
-  processing::Vector mean_;
-  processing::Vector mean_square_;
   float steps_ = 0;
 };
 

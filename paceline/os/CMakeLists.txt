@@ -1,1 +1,1 @@
-paceline_module(os DEPS base LINK Threads::Threads)
+paceline_module(os DEPS base LINK Threads::Threads ${CMAKE_DL_LIBS})

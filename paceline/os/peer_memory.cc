@@ -11,6 +11,7 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
+#include "paceline/os/pinning.h"
 #include "paceline/os/shared_memory.h"
 
 namespace paceline::os {
@@ -19,18 +20,29 @@ namespace {
 class PeerMapping final : public Buffer {
  public:
   using Buffer::Buffer;
-  ~PeerMapping() override { munmap(bytes().data(), bytes().size()); }
+  ~PeerMapping() override {
+    end_pinning(bytes());
+    munmap(bytes().data(), bytes().size());
+  }
 };
 
 // The mapping keeps the file open, with its lock. Returns null if the system refuses.
-MutablePayload map_peer_file(const Fd& file, std::size_t size) {
-  // The mapping is private, because older kernels refuse to share a file that is sealed against
-  // writes. Nobody writes to it, so it shows the owner's later writes.
-  void* const memory = mmap(nullptr, size, PROT_READ, MAP_PRIVATE, file.get(), 0);
+MutablePayload map_peer_file(const Fd& file, std::size_t size, int sharing = MAP_PRIVATE) {
+  // Nobody writes to a private mapping, so it shows the owner's later writes too.
+  void* const memory = mmap(nullptr, size, PROT_READ, sharing, file.get(), 0);
   if (memory == MAP_FAILED) return nullptr;
   // Otherwise the forks of a DataLoader would hold the lock for as long as they live.
   static_cast<void>(madvise(memory, size, MADV_DONTFORK));
   return std::make_shared<PeerMapping>(std::span(static_cast<std::byte*>(memory), size));
+}
+
+// Only a shared mapping may be pinned. Older kernels refuse one for a file that is sealed against
+// writes.
+MutablePayload map_to_keep(const Fd& file, std::size_t size) {
+  MutablePayload shared = map_peer_file(file, size, MAP_SHARED);
+  if (!shared) return map_peer_file(file, size);
+  allow_pinning(shared->bytes(), true);
+  return shared;
 }
 
 // The start of a kept mapping, and a mapping of one page that holds the reader's lock.
@@ -58,7 +70,7 @@ class KeptMappings {
     std::erase_if(entries_, is_orphan);
     if (entries_.size() == kMaxEntries) return nullptr;
     Fd file = reopen(handle);
-    MutablePayload mapping = has_owner(file) ? map_peer_file(file, size) : nullptr;
+    MutablePayload mapping = has_owner(file) ? map_to_keep(file, size) : nullptr;
     if (mapping) entries_.push_back({status.st_dev, status.st_ino, std::move(file), mapping});
     return mapping;
   }

@@ -12,6 +12,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/os/peer_memory.h"
+#include "paceline/os/pinning.h"
 
 namespace paceline::os {
 namespace {
@@ -78,9 +79,14 @@ std::unique_ptr<SharedMemory> SharedMemory::make(std::size_t size) {
 }
 
 SharedMemory::SharedMemory(std::span<std::byte> bytes, Fd file)
-    : Buffer(bytes), file_(std::move(file)) {}
+    : Buffer(bytes), file_(std::move(file)) {
+  allow_pinning(bytes, false);
+}
 
-SharedMemory::~SharedMemory() { munmap(bytes().data(), bytes().size()); }
+SharedMemory::~SharedMemory() {
+  end_pinning(bytes());
+  munmap(bytes().data(), bytes().size());
+}
 
 Fd SharedMemory::share() const {
   // The file is opened again, because a duplicate would share its lock with our own descriptor.

@@ -26,31 +26,22 @@ template <typename Kernel>
   run_block<Kernel>(kernel, block, scratch);
 }
 
+// The memory is the limit, so wider vectors have no code of their own.
 template <typename Kernel>
-constexpr CpuCode kCode{run_block<Kernel>, run_avx2<Kernel>};
+CpuCode code_for(const Kernel* kernel, InstructionSet set) {
+  return {set == InstructionSet::Baseline ? run_block<Kernel> : run_avx2<Kernel>, kernel};
+}
 #else
 template <typename Kernel>
-constexpr CpuCode kCode{run_block<Kernel>, run_block<Kernel>};
+CpuCode code_for(const Kernel* kernel, InstructionSet) {
+  return {run_block<Kernel>, kernel};
+}
 #endif
 
 }  // namespace
 
-template <typename Kernel>
-const CpuCode& cpu_code() {
-  return kCode<Kernel>;
+CpuCode cpu_code(AnyKernel kernel, InstructionSet set) {
+  return std::visit([set](const auto* typed) { return code_for(typed, set); }, kernel);
 }
-
-template const CpuCode& cpu_code<kernels::Copy>();
-template const CpuCode& cpu_code<kernels::Fill>();
-template const CpuCode& cpu_code<kernels::Rebase>();
-template const CpuCode& cpu_code<kernels::Gather>();
-template const CpuCode& cpu_code<kernels::Scatter>();
-template const CpuCode& cpu_code<kernels::Checksum>();
-template const CpuCode& cpu_code<kernels::StoreMean>();
-template const CpuCode& cpu_code<kernels::MeasureMean>();
-template const CpuCode& cpu_code<kernels::Update>();
-template const CpuCode& cpu_code<kernels::EncodePush>();
-template const CpuCode& cpu_code<kernels::EncodePull>();
-template const CpuCode& cpu_code<kernels::DecodePull>();
 
 }  // namespace paceline::processing

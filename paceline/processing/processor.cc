@@ -14,10 +14,11 @@ Vector SerialProcessor::allocate(std::size_t floats) {
   return vector;
 }
 
-void SerialProcessor::run_code(const CpuCode& code, const void* kernel, const Launch& launch) {
-  const BlockFunction run_block = choose(code);
+void SerialProcessor::run_any(AnyKernel kernel, const Launch& launch) {
+  const CpuCode code = code_of(kernel);
   float* const scratch = scratch_of_thread(launch.scratch_floats);
-  for (std::size_t block = 0; block < launch.blocks; ++block) run_block(kernel, block, scratch);
+  for (std::size_t block = 0; block < launch.blocks; ++block)
+    code.run_block(code.kernel, block, scratch);
 }
 
 float* SerialProcessor::scratch_of_thread(std::size_t floats) {

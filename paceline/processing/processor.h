@@ -6,12 +6,14 @@
 
 #include "paceline/base/bytes.h"
 #include "paceline/base/instruction_set.h"
+#include "paceline/processing/kernel_list.h"
 
 // A processor owns the large vectors of the data plane, and runs the kernels over them (ADR 39).
 // A role gets one as it gets its pool of payloads, and so stays free of threads.
 namespace paceline::processing {
 
-// Floats in a processor's memory. They live as long as this handle.
+// Floats in a processor's memory. They live as long as this handle. That memory may be a GPU's, so
+// only kernels read and write them.
 class Vector {
  public:
   Vector() = default;
@@ -41,14 +43,12 @@ Launch launch_over(std::size_t floats);
 // Whether an output of this size should bypass the caches.
 constexpr bool should_stream(std::size_t floats) { return floats >= (std::size_t{1} << 20U); }
 
-// A kernel's machine code for the CPU. cpu_code.cc lists the kernels.
-using BlockFunction = void (*)(const void* kernel, std::size_t block, float* scratch);
+// A kernel with its machine code for the CPU.
 struct CpuCode {
-  BlockFunction baseline;
-  BlockFunction avx2;  // The memory is the limit, so wider vectors have no code of their own.
+  void (*run_block)(const void* kernel, std::size_t block, float* scratch);
+  const void* kernel;
 };
-template <typename Kernel>
-const CpuCode& cpu_code();
+CpuCode cpu_code(AnyKernel kernel, InstructionSet set);
 
 // Invariant: a kernel gives the same bits on every processor, because its blocks are independent
 // and the caller has cut them. Several threads may use a processor at the same time.
@@ -59,14 +59,19 @@ class Processor {
   // Returns zeros. Throws std::bad_alloc if the machine has too little memory.
   virtual Vector allocate(std::size_t floats) = 0;
 
-  // Returns when all blocks have run.
+  // Returns when all blocks have run. The kernel may point to the host's memory and to the
+  // device's.
   template <typename Kernel>
   void run(const Kernel& kernel, const Launch& launch) {
-    if (launch.blocks > 0) run_code(cpu_code<Kernel>(), &kernel, launch);
+    if (launch.blocks > 0) run_any(&kernel, launch);
   }
+  virtual void run_any(AnyKernel kernel, const Launch& launch) = 0;
 
- private:
-  virtual void run_code(const CpuCode& code, const void* kernel, const Launch& launch) = 0;
+  // ---- A processor with a GPU overrides these. residence.h uses them. ----
+
+  // Returns uninitialized bytes, or null if the device has no room.
+  virtual MutablePayload take_on_device(std::size_t /*size*/) { return nullptr; }
+  virtual bool is_on_device(const void* /*address*/) { return false; }
 };
 
 // Runs all blocks on the calling thread.
@@ -75,12 +80,10 @@ class SerialProcessor : public Processor {
   explicit SerialProcessor(InstructionSet set = supported_instruction_sets().back()) : set_(set) {}
 
   Vector allocate(std::size_t floats) override;
+  void run_any(AnyKernel kernel, const Launch& launch) override;
 
  protected:
-  void run_code(const CpuCode& code, const void* kernel, const Launch& launch) override;
-  BlockFunction choose(const CpuCode& code) const {
-    return set_ == InstructionSet::Baseline ? code.baseline : code.avx2;
-  }
+  CpuCode code_of(AnyKernel kernel) const { return cpu_code(kernel, set_); }
   // Returns the calling thread's scratch memory, which lasts until its next call.
   static float* scratch_of_thread(std::size_t floats);
 

@@ -4,10 +4,14 @@
 #include <cstdint>
 
 #include "paceline/base/check.h"
-#include "paceline/kernels/vectors.h"
 
 namespace paceline::processing {
 namespace {
+
+// A bucket of a million floats then has enough blocks for a GPU.
+constexpr std::size_t kSliceFloats = std::size_t{1} << 14U;
+// A GPU stages the host's floats of one launch, so this bounds its buffer to 64 MiB.
+constexpr std::size_t kLaunchSlices = 1024;
 
 std::size_t size_of(FlatVector flat) {
   std::size_t size = 0;
@@ -24,12 +28,11 @@ class Pass {
       const TensorView& tensor = tensors[index];
       for (std::size_t done = 0; done < tensor.count; done += slices_.back().count) {
         const std::span<float> place = rest_of_part(flat, tensor.offset + done);
-        std::size_t count = std::min(kernels::kBlockFloats, tensor.count - done);
+        std::size_t count = std::min(kSliceFloats, tensor.count - done);
         if (!flat.empty()) count = std::min(count, place.size());
         slices_.push_back({tensor.values, tensor.element, done, count, place.data()});
         owners_.push_back(index);
       }
-      floats_ += tensor.count;
     }
   }
 
@@ -37,8 +40,11 @@ class Pass {
   template <typename Kernel, typename... Options>
   std::vector<kernels::Digest> run(Processor& processor, Options... options) const {
     std::vector<kernels::Digest> of_slices(slices_.size());
-    processor.run(Kernel{slices_.data(), of_slices.data(), options...},
-                  {slices_.size(), floats_, kernels::kShortStrip});
+    for (std::size_t first = 0; first < slices_.size(); first += kLaunchSlices) {
+      Launch launch{std::min(kLaunchSlices, slices_.size() - first), 0, kernels::kShortStrip};
+      for (std::size_t i = 0; i < launch.blocks; ++i) launch.floats += slices_[first + i].count;
+      processor.run(Kernel{&slices_[first], &of_slices[first], options...}, launch);
+    }
     std::vector<kernels::Digest> digests(tensor_count_);
     for (std::size_t i = 0; i < slices_.size(); ++i) {
       digests[owners_[i]].checksum += of_slices[i].checksum;
@@ -57,7 +63,6 @@ class Pass {
   }
 
   std::size_t tensor_count_;
-  std::size_t floats_ = 0;
   std::vector<kernels::Slice> slices_;
   std::vector<std::size_t> owners_;  // Index of each slice's tensor.
 };
@@ -72,9 +77,10 @@ bool fits(std::span<const TensorView> tensors, FlatVector flat) {
 }
 
 std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
-                                    FlatVector flat, float factor) {
+                                    FlatVector flat, float factor, float unscaling) {
   PACELINE_CHECK(fits(tensors, flat), "a place for each tensor");
-  return Pass(tensors, flat).run<kernels::Gather>(processor, factor, should_stream(size_of(flat)));
+  const bool streams = should_stream(size_of(flat));
+  return Pass(tensors, flat).run<kernels::Gather>(processor, factor, unscaling, streams);
 }
 
 std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
@@ -88,8 +94,9 @@ std::vector<kernels::Digest> scatter(Processor& processor, std::span<const Tenso
   return Pass(tensors, flat).run<kernels::Scatter>(processor, factor, streams);
 }
 
-std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors) {
-  return Pass(tensors, {}).run<kernels::Checksum>(processor);
+std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors,
+                                       float unscaling) {
+  return Pass(tensors, {}).run<kernels::Checksum>(processor, unscaling);
 }
 
 }  // namespace paceline::processing

@@ -24,14 +24,16 @@ using FlatVector = std::span<const std::span<float>>;
 bool fits(std::span<const TensorView> tensors, FlatVector flat);
 
 // Each function returns a digest for each tensor. The tensors must fit the vector.
+// kernels::checksum_of() explains `unscaling`.
 
 // Writes each tensor times `factor` to its place.
 std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
-                                    FlatVector flat, float factor = 1);
+                                    FlatVector flat, float factor = 1, float unscaling = 1);
 // Writes its place times `factor` to each tensor. The digests have only the new checksums.
 std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
                                      FlatVector flat, float factor = 1);
 // The digests have only the checksums.
-std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors);
+std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors,
+                                       float unscaling = 1);
 
 }  // namespace paceline::processing

@@ -66,6 +66,13 @@ inline core::OwnMemory memory_of(const nlohmann::json& description) {
   return {.weights = description.at("weight_bytes"), .training = description.at("training_bytes")};
 }
 
+inline core::ModelDevice device_of(const nlohmann::json& description) {
+  const nlohmann::json& device = description.at("device");
+  const std::uintptr_t address = device.at("address");
+  // NOLINTNEXTLINE(performance-no-int-to-ptr): only the driver uses it.
+  return {reinterpret_cast<const void*>(address), device.at("nvrtc_folders")};
+}
+
 inline runtime::EmbeddedWorker worker_of(const nlohmann::json& description) {
   return {.folder = description.at("folder"),
           .index = description.at("rank"),

@@ -97,18 +97,27 @@ std::vector<protocol::Range> Exchange::upcoming(std::size_t max_batches) {
 
 bool Exchange::read(std::uint64_t offset, std::span<float> values) {
   const MutexLock lock(mutex_);
-  if (gradient_.empty() && (task_ != Task::Hold || over_)) return false;
-  float* to = values.data();
-  each_piece(views_, offset, values.size(),
-             [&](std::span<float> piece) { to = std::copy_n(piece.data(), piece.size(), to); });
+  if (gradient_.empty() && !is_copying_ && (task_ != Task::Hold || over_)) return false;
+  each_piece(views_, offset, values.size(), [&](std::span<const float> piece) {
+    processing::copy(processor_, piece, values.first(piece.size()));
+    values = values.subspan(piece.size());
+  });
   return true;
 }
 
+// Only this thread's done() ends the views, so the pass needs no lock.
+std::vector<kernels::Digest> Exchange::store(std::span<const processing::TensorView> tensors) {
+  const std::vector<std::span<float>> shards = views();
+  return processing::scatter(processor_, tensors, shards);
+}
+
 std::vector<kernels::Digest> Exchange::write(std::span<const processing::TensorView> tensors,
-                                             float factor) {
+                                             float factor, float unscaling) {
   const MutexLock lock(mutex_);
-  if (!processing::fits(tensors, gradient_)) return processing::checksums(processor_, tensors);
-  std::vector<kernels::Digest> digests = processing::gather(processor_, tensors, gradient_, factor);
+  if (!processing::fits(tensors, gradient_))
+    return processing::checksums(processor_, tensors, unscaling);
+  std::vector<kernels::Digest> digests =
+      processing::gather(processor_, tensors, gradient_, factor, unscaling);
   for (std::size_t i = 0; i < tensors.size(); ++i) {
     const auto [values, element, offset, count] = tensors[i];
     squares_.erase(squares_.lower_bound(offset), squares_.lower_bound(offset + count));

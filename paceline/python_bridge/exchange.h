@@ -38,10 +38,10 @@ class Exchange final : public parameter_server::Trainer {
   // ---- for the script's thread ----
 
   // After Read, the script copies its model to views(). After Write, it
-  // copies the model from there. Then it calls done(), and asks again. After Wait it just asks
-  // again. Hold is like Train, but the model has exact weights, and the batch needs quantized ones.
-  // When the script is about to train, it calls done(), and asks again. After State, it sends the
-  // run its state, and asks again.
+  // copies the model from there with store() or read(). Then it calls done(), and asks again. After
+  // Wait it just asks again. Hold is like Train, but the model has exact weights, and the batch
+  // needs quantized ones. When the script is about to train, it calls done(), and asks again. After
+  // State, it sends the run its state, and asks again.
   enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Over, Hold, State };
 
   // Waits until the script may train a batch, and gives its positions. The model then has the
@@ -52,12 +52,15 @@ class Exchange final : public parameter_server::Trainer {
   std::vector<std::uint32_t> partitions() PACELINE_EXCLUDES(mutex_);
   // Returns up to `max_batches` batches that probably come after that of next(). It does not wait.
   std::vector<protocol::Range> upcoming(std::size_t max_batches) PACELINE_EXCLUDES(mutex_);
-  // Copies some of the parameters with which the open step began. Returns false outside a step.
+  // Copies some of the parameters of a Write, also during its step. Returns false at other times.
   bool read(std::uint64_t offset, std::span<float> values) PACELINE_EXCLUDES(mutex_);
+  // Scatters the parameters into tensors that fit views(). Call it after Write.
+  std::vector<kernels::Digest> store(std::span<const processing::TensorView> tensors)
+      PACELINE_EXCLUDES(mutex_);
   // Gathers tensors into the open step's gradient, times `factor`. Outside a step, the digests have
   // only the checksums. Any thread may call this, and announce(), which works like core::OnFinal.
-  std::vector<kernels::Digest> write(std::span<const processing::TensorView> tensors, float factor)
-      PACELINE_EXCLUDES(mutex_);
+  std::vector<kernels::Digest> write(std::span<const processing::TensorView> tensors, float factor,
+                                     float unscaling = 1) PACELINE_EXCLUDES(mutex_);
   void announce(std::uint64_t offset) PACELINE_EXCLUDES(mutex_);
   // Returns the rows of a table that the model must copy after Write. Null means all rows.
   std::optional<std::vector<std::uint32_t>> changed_rows(std::size_t table)
@@ -78,7 +81,7 @@ class Exchange final : public parameter_server::Trainer {
   // The script makes no more steps and waits for the run's end.
   Answer await_end() PACELINE_EXCLUDES(mutex_);
   // Returns the worker's memory for the flat float32 vector, in shards. It is valid until done().
-  // After Write it lacks the tables.
+  // After Write it lacks the tables, and may lie on a GPU.
   std::vector<std::span<float>> views() PACELINE_EXCLUDES(mutex_);
   void done() PACELINE_EXCLUDES(mutex_);
   // Returns where the run's first script began (protocol::Welcome::start).

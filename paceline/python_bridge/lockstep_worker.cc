@@ -2,6 +2,7 @@
 
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/description.h"
+#include "paceline/runtime/worker_gpu.h"
 
 namespace paceline::python_bridge {
 namespace {
@@ -39,19 +40,23 @@ Result<std::unique_ptr<LockstepWorker>> LockstepWorker::join(const std::string& 
         auto script = enroll_of(given);
         if (!script) return fail(script.error());
         auto worker = std::make_unique<LockstepWorker>(worker_of(given));
-        if (auto ok = worker->start(*std::move(script), memory_of(given)); !ok)
+        if (auto ok = worker->start(*std::move(script), memory_of(given), device_of(given)); !ok)
           return fail(ok.error());
         return worker;
       });
 }
 
-Status LockstepWorker::start(protocol::Enroll script, core::OwnMemory own) {
+Status LockstepWorker::start(protocol::Enroll script, core::OwnMemory own,
+                             const core::ModelDevice& device) {
   if (auto ok = process_.begin(); !ok) return ok;
   const core::HostLoad load{.parameters = lockstep::model_bytes_of(script) / sizeof(float),
                             .merges = process_.config().sync.merge,
                             .forces_sharing = process_.config().sync.force_sharing,
                             .own = own};
   if (auto ok = process_.check_memory(load); !ok) return ok;
+  const bool may_exchange =
+      process_.job().all_workers > 1 || process_.job().is_open || load.forces_sharing;
+  if (may_exchange) runtime::use_model_gpu(process_, device, false);
   step_floor_ = store::step_floor(process_.config(), {embedded_.local});
   process_.make_driver({.save = process_.model_cache()});
   const MutexLock lock(mutex_);

@@ -14,6 +14,7 @@
 #include "paceline/base/text.h"
 #include "paceline/base/wait.h"
 #include "paceline/lockstep/worker/worker.h"
+#include "paceline/runtime/gpu_failure.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
 
@@ -205,7 +206,8 @@ class LockstepWorker {
   // The first buckets of a large gradient are sent while the worker packs the others.
   static constexpr std::size_t kFloatsAtOnce = std::size_t{1} << 20U;
 
-  Status start(protocol::Enroll script, core::OwnMemory own) PACELINE_EXCLUDES(mutex_);
+  Status start(protocol::Enroll script, core::OwnMemory own, const core::ModelDevice& device)
+      PACELINE_EXCLUDES(mutex_);
 
   void drive() PACELINE_EXCLUDES(mutex_) {
     const core::Stop stop = process_.run(*this);
@@ -256,6 +258,7 @@ class LockstepWorker {
 
   const runtime::EmbeddedWorker embedded_;
   runtime::RunProcess process_;
+  const runtime::GpuFailureReporter reporter_{process_};
   bool has_finished_ = false;    // Used only by the script's thread.
   bool has_told_agent_ = false;  // The same.
   Duration step_floor_{};        // The same.

@@ -24,6 +24,7 @@ parameter_server::TrainerInfo info_of(const nlohmann::json& description) {
                                      .max_steps = description.at("last_step")};
   info.profile = profile_of(description);
   info.memory = memory_of(description);
+  info.device = device_of(description);
   info.has_script_state = true;
   if (const nlohmann::json& data = description.at("data_set"); !data.is_null()) {
     protocol::DataSet set{{data.at("sizes"), data.at("held"), data.at("names")}};

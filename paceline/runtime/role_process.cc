@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdlib>
 #include <filesystem>
 #include <optional>
 #include <tuple>
@@ -29,8 +30,10 @@
 #include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/divergence.h"
 #include "paceline/runtime/frame_outbox.h"
+#include "paceline/runtime/placed_server.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
+#include "paceline/runtime/worker_gpu.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/sync/registry.h"
 
@@ -344,7 +347,10 @@ Result<int> serve(RunProcess& process) {
                                    .generation = process.job().generation,
                                    .processor = &process.processor()},
                                   process.pool());
-  return process.end(process.run_on_clock(server));
+  PlacedServer placed(server, process);
+  const int code = process.end(process.run_on_clock(placed));
+  if (placed.is_opening_gpu()) std::_Exit(code);  // That thread uses static objects.
+  return code;
 }
 
 // Only a pull from another host is worth the hash.
@@ -365,6 +371,8 @@ Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
     if (embedded != nullptr) embedded->on_end({ExitCode::Refused, to_string(fits.error())});
     return fail(fits.error());
   }
+  const GpuFailureReporter reporter(process);
+  use_model_gpu(process, info.device, has_tables(info.tensors));
   // Under bsp, a fixed set of C++ workers repeats the steps since a checkpoint bit for bit. That
   // restores the optimizer's state too, so it is better than their weights.
   const bool repeats_exactly = !process.job().is_open && !process.config().is_script() &&

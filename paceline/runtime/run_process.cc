@@ -118,7 +118,7 @@ Status RunProcess::begin() {
   config_ = std::move(*config);
   pool_.spill_to(folder().path.string());
   const unsigned servers = config_.is_lockstep() ? 1 : config_.cluster.servers;
-  live_processor().set_threads(
+  live_processor().cpu().set_threads(
       processor_threads(self_.role, {os::usable_cores(), job_.workers, servers}));
   loop_.emplace(net::EventLoop::Clock::time_point(std::chrono::nanoseconds(job_.epoch)));
   return {};
@@ -289,6 +289,7 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
 }
 
 int RunProcess::end(const core::Stop& stop) {
+  if (live_processor().gpu() != nullptr) log(core::Level::Info, live_processor().describe_work());
   log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Error,
       cat("ends: ", stop.why));
   send(stop);

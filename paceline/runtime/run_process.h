@@ -15,8 +15,8 @@
 #include "paceline/os/process.h"
 #include "paceline/runtime/driver.h"
 #include "paceline/runtime/job.h"
+#include "paceline/runtime/live_processor.h"
 #include "paceline/runtime/role_process.h"
-#include "paceline/runtime/threaded_processor.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 

@@ -21,13 +21,12 @@ constexpr unsigned kMaxProcessorThreads = 16;  // They saturate the memory of mo
 // The blocks of one launch. A thread that comes late finds none, and does not touch the kernel.
 class SharedBlocks {
  public:
-  SharedBlocks(processing::BlockFunction run_block, const void* kernel, std::size_t count)
-      : run_block_(run_block), kernel_(kernel), count_(count) {}
+  SharedBlocks(processing::CpuCode code, std::size_t count) : code_(code), count_(count) {}
 
   void work(float* scratch) PACELINE_EXCLUDES(mutex_) {
     std::size_t own = 0;
     for (std::size_t block = next_++; block < count_; block = next_++, ++own)
-      run_block_(kernel_, block, scratch);
+      code_.run_block(code_.kernel, block, scratch);
     const MutexLock lock(mutex_);
     done_ += own;
     if (done_ == count_) all_done_.notify_all();
@@ -40,8 +39,7 @@ class SharedBlocks {
   }
 
  private:
-  processing::BlockFunction run_block_;
-  const void* kernel_;
+  processing::CpuCode code_;
   std::size_t count_;
   std::atomic<std::size_t> next_ = 0;
   Mutex mutex_;
@@ -61,15 +59,14 @@ processing::Vector ThreadedProcessor::allocate(std::size_t floats) {
   return processing::Vector(std::move(memory));
 }
 
-void ThreadedProcessor::run_code(const processing::CpuCode& code, const void* kernel,
-                                 const processing::Launch& launch) {
+void ThreadedProcessor::run_any(processing::AnyKernel kernel, const processing::Launch& launch) {
   const std::size_t threads =
       std::min({std::size_t{threads_}, launch.blocks, launch.floats / kMinFloatsPerThread});
   boost::asio::thread_pool* const others = threads > 1 ? pool() : nullptr;
-  if (others == nullptr) return SerialProcessor::run_code(code, kernel, launch);
+  if (others == nullptr) return SerialProcessor::run_any(kernel, launch);
 
   float* const scratch = scratch_of_thread(launch.scratch_floats);
-  const auto blocks = std::make_shared<SharedBlocks>(choose(code), kernel, launch.blocks);
+  const auto blocks = std::make_shared<SharedBlocks>(code_of(kernel), launch.blocks);
   const auto help = [blocks, floats = launch.scratch_floats] {
     try {
       blocks->work(scratch_of_thread(floats));
@@ -89,12 +86,6 @@ boost::asio::thread_pool* ThreadedProcessor::pool() {
     threads_ = 1;
   }
   return pool_.get();
-}
-
-// It is never destroyed, because a forked child has none of its threads to join.
-ThreadedProcessor& live_processor() {
-  static ThreadedProcessor& processor = *new ThreadedProcessor;
-  return processor;
 }
 
 unsigned processor_threads(Role role, const HostCores& host) {

@@ -26,19 +26,15 @@ class ThreadedProcessor final : public processing::SerialProcessor {
   void set_threads(unsigned threads) { threads_ = threads; }
   // A large vector has huge pages, and takes memory only where it is written.
   processing::Vector allocate(std::size_t floats) override;
+  void run_any(processing::AnyKernel kernel, const processing::Launch& launch) override;
 
  private:
-  void run_code(const processing::CpuCode& code, const void* kernel,
-                const processing::Launch& launch) override;
   boost::asio::thread_pool* pool() PACELINE_EXCLUDES(mutex_);  // Null if the system refuses.
 
   std::atomic<unsigned> threads_;
   Mutex mutex_;
   std::unique_ptr<boost::asio::thread_pool> pool_ PACELINE_GUARDED_BY(mutex_);
 };
-
-// The processor of this process, which a script's threads share with its worker.
-ThreadedProcessor& live_processor();
 
 // The processes of one host.
 struct HostCores {

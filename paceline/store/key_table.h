@@ -261,6 +261,10 @@ void each_key(C& config, const Visit& visit) {
             "and the memory, but each step needs all of them.",
             {1, cluster::kMaxServerHosts}},
         cluster.server_hosts);
+  visit(Key{"cluster.processor",
+            "Where the servers update the model, and workers pack gradients: `cpu`, `gpu`, or "
+            "`auto`, which uses a worker's GPU if that has room."},
+        cluster.processor);
   visit(Key{"cluster.step_floor_ms",
             "Emulates slow machines: each worker's minimum milliseconds for a whole batch.",
             {0, 3.6e6}},

@@ -179,6 +179,8 @@ Result<T> parse_one_of(const Key& key, std::string_view word, std::initializer_l
 template <typename T>
 Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
   if constexpr (std::same_as<T, Trust>) return parse_one_of(key, word, {T::All, T::Owner});
+  if constexpr (std::same_as<T, core::ProcessorChoice>)
+    return parse_one_of(key, word, {T::Auto, T::Cpu, T::Gpu});
   if constexpr (std::same_as<T, TwoHosts>) return parse_one_of(key, word, {T::Both, T::First});
   if constexpr (std::same_as<T, SplitBatches>)
     return parse_one_of(key, word, {T::Auto, T::On, T::Off});

@@ -13,6 +13,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 #include "paceline/core/engine.h"
+#include "paceline/core/server_placement.h"
 #include "paceline/optim/momentum.h"
 #include "paceline/optim/optimizer.h"
 #include "paceline/optim/schedule.h"
@@ -151,6 +152,7 @@ struct RunSpec {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
     std::uint32_t server_hosts = 1;
+    core::ProcessorChoice processor = core::ProcessorChoice::Auto;
     std::vector<double> step_floor_ms;  // [workers]
     std::uint32_t min_machines = 1;
     std::uint32_t data_machines = 1;

@@ -106,6 +106,12 @@ def loss_scale(scaler: torch.amp.GradScaler) -> float | torch.Tensor:
     return scaler.get_scale() if scale is None else scale
 
 
+def only_loss_scale(scalers: Iterable[torch.amp.GradScaler]) -> float | torch.Tensor:
+    """Returns the `loss_scale` of the only scaler that the script has used, or 1."""
+    used = list(filter(has_scaled, scalers))
+    return loss_scale(used[0]) if len(used) == 1 else 1.0
+
+
 def skips_overflow_itself(optimizer: object) -> bool:
     """Says whether a GradScaler calls the optimizer even after an overflow, as it does with fused ones."""
     return getattr(optimizer, "_step_supports_amp_scaling", False)

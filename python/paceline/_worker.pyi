@@ -24,9 +24,9 @@ class StateBuffer:
 
     def readinto(self, data: memoryview, /) -> int: ...
 
-class HostTensors:
+class TensorList:
     """
-    Views of tensors in the host's memory. Each method passes over them once, skips `others`, and returns the checksum of each tensor's bits.
+    Views of tensors on the host or on the worker's GPU. Each method passes over them once, skips `others`, and returns the checksum of each tensor's bits.
     """
 
     def __init__(self, tensors: list, offsets: Sequence, indices: Sequence[int] = []) -> None:
@@ -36,7 +36,15 @@ class HostTensors:
 
     @property
     def others(self) -> list[int]:
-        """Positions of the tensors that are on a device, sparse or strided."""
+        """
+        Positions of the tensors that are on another device, sparse or strided.
+        """
+
+    @property
+    def strided_on_gpu(self) -> list[int]: ...
+
+    @property
+    def first_on_gpu(self) -> int | None: ...
 
     def gather(self, vectors: Sequence[Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]], factor: float = 1.0) -> list[int]:
         """
@@ -48,7 +56,20 @@ class HostTensors:
         Writes the flat vector times `factor` to the tensors. Their version counters stay.
         """
 
-    def checksums(self) -> list[int]: ...
+    def checksums(self, unscaling: float = 1.0) -> list[int]:
+        """
+        Returns the checksums that the tensors would have after a multiplication.
+        """
+
+MIN_GPU_WEIGHTS: int = 4000000
+
+def open_gpu(address: int, nvrtc_folders: Sequence[str]) -> str:
+    """
+    Opens the GPU with this address outside a run, and returns its name. Raises InvalidArgument unless its kernels give the CPU's bits.
+    """
+
+def share_gpu(peak: int, held: int) -> None:
+    """See `share_model_gpu` in paceline/runtime/worker_gpu.h."""
 
 class Stop:
     """Why the run has ended for this worker."""
@@ -356,9 +377,9 @@ class LockstepWorker:
 
     def set_precision(self, offset: int, precision: Precision) -> None: ...
 
-    def lend(self, tensors: HostTensors, factor: float) -> None:
+    def lend(self, tensors: TensorList, factor: float) -> None:
         """
-        Works like `HostTensors.gather`. The caller keeps the tensors until the exchange ends.
+        Works like `TensorList.gather`. The caller keeps the tensors until the exchange ends.
         """
 
     def set_flags(self, flags: paceline._base.backend.StepFlags) -> None: ...
@@ -376,8 +397,8 @@ class LockstepWorker:
         Waits until the means begin at another offset than `known`. Returns whether the exchange has an outcome, and that offset.
         """
 
-    def read_mean(self, tensors: HostTensors, factor: float) -> None:
-        """Works like `HostTensors.scatter`."""
+    def read_mean(self, tensors: TensorList, factor: float) -> None:
+        """Works like `TensorList.scatter`."""
 
     def withdraw_mean(self) -> None: ...
 
@@ -488,15 +509,20 @@ class PolicyWorker:
 
     def shards(self) -> list[torch.Tensor]:
         """
-        Returns views of the flat parameters after `READ` or `WRITE`. They are valid until `done`.
+        Returns views of the flat parameters after `READ`. They are valid until `done`.
         """
+
+    def store(self, tensors: TensorList) -> list[int]:
+        """Works like `TensorList.scatter`, on the parameters of a `WRITE`."""
 
     def done(self) -> None: ...
 
     def read(self, offset: int, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool: ...
 
-    def write(self, gradients: HostTensors, factor: float) -> list[int]:
-        """Works like `HostTensors.gather`, on the open step's push."""
+    def write(self, gradients: TensorList, factor: float, unscaling: float = 1.0) -> list[int]:
+        """
+        Works like `TensorList.gather`, on the open step's push. Returns `checksums(unscaling)`.
+        """
 
     def announce(self, offset: int) -> None: ...
 

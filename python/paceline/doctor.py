@@ -18,13 +18,14 @@ from unittest import mock
 
 import torch
 
-from paceline import _trial
-from paceline._base import transfers
+from paceline import _trial, _worker
+from paceline._base import gpu, transfers
 from paceline._engines.group import Placement
 from paceline._state.base import Base, MergeTask
 from paceline._state.sparse import MAX_DEPTH
 from paceline._state.tensors import FlatModel
 from paceline._trial import device
+from paceline.errors import InvalidArgument
 
 _DELAY = 0.005  # Minimum seconds for which the device lags behind the host, so that a missing wait shows.
 
@@ -113,6 +114,21 @@ def _gpu_software() -> list[str]:
     return found
 
 
+def describe_processor() -> list[str]:
+    """Says where the servers compute, and why. The later copies of this process use that processor."""
+    if device().type == "cpu":
+        return ["The servers compute on the CPU: PyTorch finds no GPU"]
+    weights = torch.zeros(1, device=device())
+    try:
+        name = _worker.open_gpu(**gpu.describe([weights]))
+    except InvalidArgument as error:
+        return [f"The servers compute on the CPU: {error}"]
+    return [
+        f"GPU kernels on {name}: same bits as the CPU",
+        f"The servers compute on the GPU if the model has {_worker.MIN_GPU_WEIGHTS:,} weights or more, and they fit",
+    ]
+
+
 def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
     default_cases = [_trial.OVER_TLS, _trial.IN_COLLECTIVE] if Placement.of([device()]).backend else [_trial.OVER_TLS]
@@ -130,7 +146,8 @@ def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     lines = [
         f"The trainings on {device().type} {'pass' if is_good else 'go wrong'}",
         ", ".join([version, *_gpu_software(), platform.platform(), f"{len(os.sched_getaffinity(0))} cores"]),
-        *(f"GPU {index}: {gpu}" for index, gpu in enumerate(_trial.gpus())),
+        *(f"GPU {index}: {text}" for index, text in enumerate(_trial.gpus())),
+        *describe_processor(),
         *_trial.gain(rows),
         *_trial.table(rows),
         "The error is the distance from one worker's weights, over the distance that they have moved.",

@@ -6,9 +6,9 @@
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/lockstep_worker.h"
-#include "python/worker/host_tensors.h"
 #include "python/worker/module.h"
 #include "python/worker/records.h"
+#include "python/worker/tensor_list.h"
 
 namespace paceline::python {
 namespace {
@@ -252,7 +252,7 @@ std::pair<bool, std::size_t> await_arrival(LockstepWorker& self, std::size_t kno
 
 // The offsets of `tensors` count from the model's first float, and those of the result from the
 // vector's. Raises ValueError if a tensor does not fit.
-std::vector<lockstep::TensorView> in_vector(LockstepWorker& self, const HostTensors& tensors) {
+std::vector<lockstep::TensorView> in_vector(LockstepWorker& self, const TensorList& tensors) {
   const std::span<float> model = self.get([](Worker& worker) { return worker.script().model(); });
   if (!processing::fits(tensors.views(), {&model, 1}))
     throw nb::value_error("a tensor exceeds the vector");
@@ -262,13 +262,13 @@ std::vector<lockstep::TensorView> in_vector(LockstepWorker& self, const HostTens
   return views;
 }
 
-void lend(LockstepWorker& self, const HostTensors& tensors, float factor) {
+void lend(LockstepWorker& self, const TensorList& tensors, float factor) {
   const std::vector<lockstep::TensorView> views = in_vector(self, tensors);
   self.use_exchange([&](auto& step) { step.load(views, factor); });
 }
 
 // Only the script's calls change the mean. So the copy needs no lock, and other means can arrive.
-void read_mean(LockstepWorker& self, const HostTensors& tensors, float factor) {
+void read_mean(LockstepWorker& self, const TensorList& tensors, float factor) {
   const lockstep::Gradient* mean = nullptr;
   self.use_exchange([&](auto& step) { mean = &step.mean(); });
   if (mean != nullptr) mean->store(in_vector(self, tensors), factor);
@@ -291,7 +291,7 @@ void bind_step(LockstepClass& type) {
           },
           "offset"_a, "precision"_a, kNoGil)
       .def("lend", &lend, "tensors"_a, "factor"_a, kNoGil,
-           "Works like `HostTensors.gather`. The caller keeps the tensors until the exchange ends.")
+           "Works like `TensorList.gather`. The caller keeps the tensors until the exchange ends.")
       .def(
           "set_flags",
           [](LockstepWorker& self, const protocol::StepFlags& flags) {
@@ -319,7 +319,7 @@ void bind_step(LockstepClass& type) {
            "Waits until the means begin at another offset than `known`. Returns whether the "
            "exchange has an outcome, and that offset.")
       .def("read_mean", &read_mean, "tensors"_a, "factor"_a, kNoGil,
-           "Works like `HostTensors.scatter`.")
+           "Works like `TensorList.scatter`.")
       .def(
           "withdraw_mean",
           [](LockstepWorker& self) { self.use_exchange([](auto& step) { step.withdraw_mean(); }); },

@@ -3,8 +3,8 @@
 #include "paceline/optim/optimizer.h"
 #include "paceline/python_bridge/policy_worker.h"
 #include "paceline/runtime/watchdog.h"
-#include "python/worker/host_tensors.h"
 #include "python/worker/module.h"
+#include "python/worker/tensor_list.h"
 
 namespace paceline::python {
 namespace {
@@ -72,8 +72,15 @@ void bind_batches(PolicyClass& type) {
             return shards;
           },
           nb::rv_policy::reference, nb::sig("def shards(self) -> list[torch.Tensor]"),
-          "Returns views of the flat parameters after `READ` or `WRITE`. They are valid until "
-          "`done`.")
+          "Returns views of the flat parameters after `READ`. They are valid until `done`.")
+      .def(
+          "store",
+          [](PolicyWorker& self, const TensorList& tensors) {
+            if (!processing::fits(tensors.views(), self.exchange().views()))
+              throw nb::value_error("a tensor exceeds the vector");
+            return checksums_in(self.exchange().store(tensors.views()));
+          },
+          "tensors"_a, kNoGil, "Works like `TensorList.scatter`, on the parameters of a `WRITE`.")
       .def(
           "done", [](PolicyWorker& self) { self.exchange().done(); }, kNoGil)
       .def(
@@ -84,11 +91,12 @@ void bind_batches(PolicyClass& type) {
           "offset"_a, "out"_a, kNoGil)
       .def(
           "write",
-          [](PolicyWorker& self, const HostTensors& gradients, float factor) {
-            return checksums_in(self.exchange().write(gradients.views(), factor));
+          [](PolicyWorker& self, const TensorList& gradients, float factor, float unscaling) {
+            return checksums_in(self.exchange().write(gradients.views(), factor, unscaling));
           },
-          "gradients"_a, "factor"_a, kNoGil,
-          "Works like `HostTensors.gather`, on the open step's push.")
+          "gradients"_a, "factor"_a, "unscaling"_a = 1.0, kNoGil,
+          "Works like `TensorList.gather`, on the open step's push. Returns "
+          "`checksums(unscaling)`.")
       .def(
           "announce",
           [](PolicyWorker& self, std::uint64_t offset) { self.exchange().announce(offset); },

@@ -5,7 +5,8 @@ NB_MODULE(_worker, module) {
   // Daemon threads still refer to the worker when Python exits.
   nanobind::set_leak_warnings(false);
   paceline::python::bind_state_buffer(module);
-  paceline::python::bind_host_tensors(module);
+  paceline::python::bind_tensor_list(module);
+  paceline::python::bind_gpu(module);
   paceline::python::bind_process(module);
   paceline::python::bind_checkpoint(module);
   paceline::python::bind_sparse(module);

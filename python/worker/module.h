@@ -27,7 +27,8 @@ namespace nb = nanobind;
 using namespace nb::literals;
 
 void bind_state_buffer(nb::module_& module);
-void bind_host_tensors(nb::module_& module);
+void bind_gpu(nb::module_& module);
+void bind_tensor_list(nb::module_& module);
 void bind_process(nb::module_& module);
 void bind_checkpoint(nb::module_& module);
 void bind_sparse(nb::module_& module);

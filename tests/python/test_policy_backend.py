@@ -62,8 +62,9 @@ class FakeServers:
     def upcoming(self, max_batches):
         return [(position, 1) for position in self.positions[1 : 1 + max_batches]]
 
-    def write(self, gradients, factor):
-        return gradients.gather([torch.utils.dlpack.to_dlpack(self.vector)], factor)
+    def write(self, gradients, factor, unscaling=1.0):
+        gradients.gather([torch.utils.dlpack.to_dlpack(self.vector)], factor)
+        return gradients.checksums(unscaling)
 
     def end_step(self, groups, weight, max_norm, max_value, seconds, loss):
         self.positions.pop(0)
@@ -219,6 +220,22 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     assert (servers.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
     assert servers.pushes == [([0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
     assert servers.differences == ["changed_gradients"] * (change == "negate")
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+@pytest.mark.parametrize("is_fused", [False, True])
+def test_a_push_overlaps_the_backward_pass_under_a_scaler(monkeypatch, is_fused, is_changed):
+    monkeypatch.setattr("paceline._state.tensors._BUCKET", 3)
+    model, scaler = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.Linear(3, 3)), torch.amp.GradScaler("cpu")
+    optimizer = torch.optim.SGD(model.parameters(), lr=1, fused=is_fused)
+    session, servers = connect(monkeypatch, [0, 1], model, optimizer, scaler)
+    session.begin_iteration(session.next_window().iterations[0])
+    scaler.scale(model(torch.randn(8, 2)).pow(3).mean()).backward()
+    model[1].bias.grad.data *= -1 if is_changed else 1
+    expected = torch.cat([parameter.grad.flatten() for parameter in model.parameters()]) / scaler.get_scale()
+    scaler.step(optimizer)
+    assert servers.vector[: len(expected)].equal(expected)
+    assert (servers.offsets[-1] == len(expected)) == is_changed, "it has withdrawn the early buckets"
 
 
 @pytest.mark.parametrize("change", [None, "drop", "nan"])

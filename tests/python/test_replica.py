@@ -11,6 +11,7 @@ import conftest  # noqa: F401, it finds the package
 import numpy
 import pytest
 import torch
+from fake_pull import FakePull
 from paceline._engines import pull
 from paceline._state import chunks, state
 from paceline._data.generators import Generators
@@ -42,7 +43,7 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     model.read(flat)
     assert flat.vector.equal(values())
     merged = flat.vector.add_(0.001).clone()
-    assert pull.store(merged.split(31), model) == pull.checksums(model)
+    assert pull.store(FakePull(*merged.split(31)), model) == pull.checksums(model)
     assert values().equal(merged.to(dtype).float())
 
 

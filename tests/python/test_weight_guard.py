@@ -5,6 +5,7 @@ import random
 import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
+from fake_pull import FakePull
 from paceline._engines import pull
 from paceline._engines.tables import Table
 from paceline._engines.weight_guard import WeightGuard
@@ -24,7 +25,7 @@ def guarded(dtype=torch.float32, report=None):
         return True
 
     guard = WeightGuard(flat, [], read, report)
-    guard.note_pull(pull.store([sent], flat))
+    guard.note_pull(pull.store(FakePull(sent), flat))
     model[0].running_mean += 1  # The changes of buffers reach the servers.
     return model[1].weight, guard
 

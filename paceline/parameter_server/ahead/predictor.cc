@@ -6,8 +6,22 @@
 
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/shards.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
+namespace {
+
+// Joins neighbours of one kind, because each launch on a GPU has a fixed cost.
+std::vector<ShardPart> runs_of(std::span<const ShardPart> parts) {
+  std::vector<ShardPart> runs;
+  for (const ShardPart& part : parts) {
+    if (runs.empty() || runs.back().kind != part.kind) runs.push_back({0, part.kind});
+    runs.back().count += part.count;
+  }
+  return runs;
+}
+
+}  // namespace
 
 double weight_of(const core::GradientComputed& computed) {
   return std::max(computed.reduction.weight.value_or(static_cast<double>(computed.samples)), 0.0);
@@ -21,9 +35,11 @@ core::GradientComputed Predictor::compute(Trainer& trainer, const core::Compute&
   for (std::size_t s = 0; s < shards_.size(); ++s) {
     auto& [parts, prediction, weights] = shards_[s];
     const std::span<const float> pulled = floats(compute.parameters[s]);
+    processing::relocate(*options_.processor, weights);
     if (pass.weights == Pass::Weights::Fresh) prediction.reset(weights.span(), pulled);
     if (pass.weights == Pass::Weights::Rebased) prediction.rebase(weights.span(), pulled);
     predicted.parameters.push_back(weights.payload());
+    predicted.unsent.push_back(true);
   }
   core::GradientComputed computed =
       make_plain_encoder(options_)->make(trainer, predicted, cancelled);
@@ -74,9 +90,10 @@ void Predictor::average(core::GradientComputed& computed, const Pass& pass) cons
   for (std::size_t s = 0; s < shards_.size(); ++s) {
     const std::span<const float> earlier = floats(pass.mean[s].payload);
     const std::span<const float> newest = floats(computed.parts[s].payload);
-    const MutablePayload mean = options_.pool->take(newest.size_bytes());
+    const MutablePayload mean =
+        processing::take(*options_.processor, newest.size_bytes(), *options_.pool);
     std::size_t first = 0;
-    for (const ShardPart& part : shards_[s].parts) {
+    for (const ShardPart& part : runs_of(shards_[s].parts)) {
       const std::span<float> out = floats(mean).subspan(first, part.count);
       const std::array<optim::Weighted, 2> both{
           {{earlier.subspan(first, part.count), earlier_share},

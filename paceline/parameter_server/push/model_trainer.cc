@@ -19,7 +19,9 @@ ModelTrainer::ModelTrainer(core::GradientSource& source, std::uint64_t dataset_s
       info_{.tensors = source.tensors(),
             .dataset_size = dataset_size,
             .inputs = std::move(inputs),
-            .partitions = std::move(partitions)} {}
+            .partitions = std::move(partitions)} {
+  info_.device = source.device();
+}
 
 Result<std::vector<std::uint64_t>> ModelTrainer::samples_of(const BatchRequest& batch) const {
   const auto& [sizes, held, names] = info_.partitions;
@@ -51,7 +53,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   protocol::Reduction reduction;
   if (!batch.partitions.empty()) reduction.weight = static_cast<double>(samples->size());
   if (samples->empty()) {  // The step has no samples in these partitions.
-    for (const std::span<float> shard : gradient) std::ranges::fill(shard, 0.0F);
+    for (const std::span<float> shard : gradient) processing::fill(processor_, shard, 0);
     return BatchResult{.reduction = reduction};
   }
   // The seed depends on the samples alone, so dropout is the same whoever computes the batch.

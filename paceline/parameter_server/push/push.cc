@@ -16,6 +16,7 @@
 #include "paceline/parameter_server/quantization/quantized_push.h"
 #include "paceline/parameter_server/shards.h"
 #include "paceline/parameter_server/tables/table_push.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -46,7 +47,9 @@ class PlainEncoder : public GradientEncoder {
     computed.parts = trainer.finished_gradient();
     std::vector<std::span<float>> gradient;
     for (std::size_t s = computed.parts.size(); s < compute.parameters.size(); ++s) {
-      const MutablePayload payload = pool_.take(size_of(compute.parameters[s]));
+      const std::size_t size = size_of(compute.parameters[s]);
+      const MutablePayload payload =
+          compute.is_unsent(s) ? processing::take(processor_, size, pool_) : pool_.take(size);
       gradient.push_back(floats(payload));
       computed.parts.push_back({payload});
     }
@@ -68,6 +71,11 @@ class PlainEncoder : public GradientEncoder {
       (is_fatal ? computed.error : computed.problem) = to_string(norm.error());
       for (core::PushPart& part : computed.parts) part = {};
       return computed;
+    }
+    for (std::size_t s = 0; s < computed.parts.size();
+         ++s) {  // A finished gradient may be on a GPU.
+      Payload& payload = computed.parts[s].payload;
+      if (!compute.is_unsent(s)) payload = processing::download(processor_, payload, pool_);
     }
     computed.loss = result->loss;
     computed.samples = compute.count;
@@ -159,6 +167,8 @@ class PlainMerger final : public PushMerger {
     if (size_ > 0) take(0, mean);
     return {};
   }
+
+  bool uses_only_kernels() const override { return true; }
 
  private:
   std::size_t size_;

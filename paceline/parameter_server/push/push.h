@@ -167,6 +167,8 @@ class PushMerger {
   using Take = std::function<void(std::size_t first, const optim::Mean& mean)>;
   virtual Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                        const Take& take) = 0;
+  // Whether only kernels read the pushes, which may then lie on a GPU.
+  virtual bool uses_only_kernels() const { return false; }
 
   // ---- Low-rank kinds decode before the decision, and sketches may need more than the pushes ----
 

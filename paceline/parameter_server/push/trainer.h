@@ -33,6 +33,7 @@ struct TrainerInfo {
   core::OwnMemory memory = {};  // Not sent.
   bool has_script_state = false;
   protocol::DataPartitions partitions = {};
+  core::ModelDevice device = {};  // Not sent.
 
   std::uint64_t parameter_count() const { return float_count(tensors); }
 };

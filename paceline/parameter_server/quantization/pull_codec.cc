@@ -28,7 +28,11 @@ void PullCodec::decode(std::span<const std::byte> bytes, std::span<const float> 
       .base = base.data(),
       .sums = values.data(),
       .streams = base.data() != values.data() && processing::should_stream(values.size())};
-  processor_.run(kernel, launch_over(layout_.pieces));
+  processing::Launch launch{layout_.pieces.size(), layout_.count, 0};
+  for (const kernels::Piece& piece : layout_.pieces)
+    launch.scratch_floats =
+        std::max(launch.scratch_floats, kernels::kStrip + piece.decoder_floats());
+  processor_.run(kernel, launch);
 }
 
 }  // namespace paceline::parameter_server

@@ -5,6 +5,7 @@
 
 #include "paceline/parameter_server/quantization/pull_codec.h"
 #include "paceline/parameter_server/shards.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
 
@@ -48,14 +49,15 @@ Payload PullDecoder::decode(std::uint32_t server, const protocol::Parameters& he
 Payload PullDecoder::next_view(const Shard& shard, const protocol::PullFormat& format,
                                const Payload& encoded) {
   if (shard.has(format.server_process, format.view)) return shard.view;
-  if (format.base == 0) return size_of(encoded) == shard.plain_size ? encoded : nullptr;
+  if (format.base == 0)
+    return size_of(encoded) == shard.plain_size ? processing::upload(processor_, encoded) : nullptr;
   if (!shard.has(format.server_process, format.base) || !encoded) return nullptr;
   if (!is_quantized(format.compression.type)) return nullptr;
   const PullCodec codec(format.compression, shard.parts, processor_);
   if (size_of(encoded) % codec.size() != 0) return nullptr;
 
   // The compute thread and the cached model may still read the old view.
-  const MutablePayload view = pool_.take(shard.plain_size);
+  const MutablePayload view = processing::take(processor_, shard.plain_size, pool_);
   std::span<const float> base = floats(shard.view);
   for (std::size_t at = 0; at < size_of(encoded); at += codec.size()) {
     codec.decode(encoded->bytes().subspan(at, codec.size()), base, floats(view));

@@ -20,8 +20,8 @@ class PullDecoder {
               std::span<const protocol::Shard> shards, Payload own = {},
               processing::Processor& processor = processing::serial_processor());
 
-  // Returns the dense float32 weights for the step, or null. Call it also for a cancelled step,
-  // because the next difference builds on its view.
+  // Returns the dense float32 weights for the step, or null. They may lie on a GPU. Call it also
+  // for a cancelled step, because the next difference builds on its view.
   Payload decode(std::uint32_t server, const protocol::Parameters& head, Payload payload);
   // The next step uses this pull, which decode() has taken. A later pull may arrive before then.
   void keep_exact(std::uint32_t server, const protocol::PullFormat& format, const Payload& payload);

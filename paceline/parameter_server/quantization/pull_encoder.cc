@@ -3,21 +3,22 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/base/copy.h"
 #include "paceline/base/random.h"
 #include "paceline/parameter_server/quantization/pull_codec.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
 namespace {
 
-Payload concatenate(std::span<const std::span<const std::byte>> sections, BufferPool& pool) {
+Payload concatenate(std::span<const std::span<const float>> sections, BufferPool& pool,
+                    processing::Processor& processor) {
   std::size_t size = 0;
-  for (const auto section : sections) size += section.size();
+  for (const auto section : sections) size += section.size_bytes();
   if (size == 0) return nullptr;
   const MutablePayload payload = pool.take(size);
-  std::span<std::byte> rest = payload->bytes();
+  std::span<float> rest = floats(payload);
   for (const auto section : sections) {
-    copy_to(section, rest.begin());
+    processing::copy(processor, section, rest.first(section.size()));
     rest = rest.subspan(section.size());
   }
   return payload;
@@ -69,6 +70,7 @@ void PullEncoder::advance(View& view, CompressionSpec compression, Version versi
   const std::span<const float> weights = parts_.shard.dense();
   const PullCodec codec(compression, parts_.configure.parts, parts_.processor);
   const MutablePayload bytes = parts_.pool.take(codec.size());
+  processing::relocate(parts_.processor, view.weights);
   const std::uint64_t seed = Rng(version).stream("pull", parts_.server).next();
   if (view.compression != compression ||
       !codec.encode_difference(seed, weights, view.weights.span(), bytes->bytes())) {
@@ -90,15 +92,15 @@ Payload PullEncoder::payload_for(Receiver& receiver, const View& view,
   auto missing = std::ranges::find(view.history, format.base, &Difference::base);
   if (view.history.end() - missing == 1 && !format.has_exact) return missing->bytes;
 
-  std::vector<std::span<const std::byte>> sections;
-  if (format.has_exact) sections.push_back(std::as_bytes(parts_.shard.dense()));
+  std::vector<std::span<const float>> sections;
+  if (format.has_exact) sections.push_back(parts_.shard.dense());
   if (missing == view.history.end() && format.base != view.number) {
     format.base = 0;
     receiver.last_whole = view.number;
-    sections.push_back(std::as_bytes(view.weights.span()));
+    sections.push_back(view.weights.span());
   }
-  for (; missing != view.history.end(); ++missing) sections.push_back(missing->bytes->bytes());
-  return concatenate(sections, parts_.pool);
+  for (; missing != view.history.end(); ++missing) sections.push_back(floats(missing->bytes));
+  return concatenate(sections, parts_.pool, parts_.processor);
 }
 
 }  // namespace paceline::parameter_server

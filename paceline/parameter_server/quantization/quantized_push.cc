@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/quantization/push_codec.h"
 #include "paceline/parameter_server/shards.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -33,6 +34,8 @@ class PushEncoder {
   void begin(BufferPool& pool, std::uint64_t seed) {
     seed_ = seed;
     payload_ = pool.take(layout_.size);
+    processing::relocate(processor_, residual_);
+    processing::relocate(processor_, next_residual_);
     restart();
   }
 
@@ -43,6 +46,8 @@ class PushEncoder {
       restart();
       return layout_.size;
     }
+    // A GPU takes as long for one piece as for a hundred, so it encodes all at once.
+    if (first > 0 && processor_.is_on_device(gradient.data())) return layout_.size;
     const std::span<const kernels::Piece> pieces = layout_.pieces;
     const auto open = pieces.first(open_);
     const std::span complete(std::ranges::lower_bound(open, first, {}, &kernels::Piece::first),
@@ -55,8 +60,8 @@ class PushEncoder {
   }
 
   // A gradient that is too large to quantize stays float32.
-  core::PushPart finish(const Payload& gradient) {
-    if (advance(floats(gradient), 0) > 0) return {gradient};
+  core::PushPart finish(const Payload& gradient, BufferPool& pool) {
+    if (advance(floats(gradient), 0) > 0) return {processing::download(processor_, gradient, pool)};
     std::swap(residual_, next_residual_);
     return {.payload = std::move(payload_), .compression = compression_};
   }
@@ -103,6 +108,8 @@ class QuantizingEncoder final : public GradientEncoder {
     if (encoders_.empty()) return plain_->make(trainer, compute, cancelled);
 
     core::Compute inner = compute;
+    for (std::uint32_t s = 0; s < compute.heads.size(); ++s)
+      inner.unsent.push_back(encoders_.contains(s));
     inner.send_ahead = [&](std::uint32_t shard, Payload payload, std::size_t offset) {
       if (const auto found = encoders_.find(shard); found != encoders_.end()) {
         offset = found->second.advance(floats(payload), offset / sizeof(float));
@@ -138,7 +145,7 @@ class QuantizingEncoder final : public GradientEncoder {
     const bool follows_spike = std::exchange(last_norm_, computed.norm) > kSpike * computed.norm;
     for (auto& [shard, encoder] : encoders_) {
       if (follows_spike && encoder.has_feedback()) encoder.clear_residual(*options_.pool);
-      computed.parts[shard] = encoder.finish(computed.parts[shard].payload);
+      computed.parts[shard] = encoder.finish(computed.parts[shard].payload, *options_.pool);
     }
   }
 

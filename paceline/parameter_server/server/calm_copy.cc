@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "paceline/base/copy.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
 
@@ -14,6 +15,7 @@ void CalmCopy::follow(Version calm, std::span<const float> shard, std::size_t de
   }
   calm_ = calm;
   if (dense_.size() != dense_count) dense_ = processor_->allocate(dense_count);
+  processing::relocate(*processor_, dense_);
   processing::copy(*processor_, shard.first(dense_count), dense_.span());
   is_kept_.resize(shard.size() - dense_count);
   for (const Row& row : rows_) is_kept_[row.place - dense_count] = false;

@@ -4,6 +4,8 @@
 #include <cmath>
 #include <utility>
 
+#include "paceline/processing/residence.h"
+
 namespace paceline::parameter_server {
 
 Status ParameterShard::configure(const protocol::Configure& configure) {
@@ -52,6 +54,7 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
                                                          Version version,
                                                          std::span<const HeldPush* const> pushes,
                                                          PushMerger& merger, bool will_be_sent) {
+  processing::relocate(*processor_, parameters_);
   calm_.follow(update.calm, parameters(), dense_count_);
   if (update.restores) return restore();
   std::vector<std::uint64_t> rows;
@@ -59,7 +62,8 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
   std::vector<protocol::Hyperparameters> scheduled;
   for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
-  const bool has_values = script_buffers_.take(update, pushes, version, parameters_.span());
+  const bool has_values =
+      script_buffers_.take(update, pushes, version, parameters_.span(), *processor_);
   optimizer_->begin(update.lr, has_values ? 0 : update.share, {share, rate, behind},
                     for_optimizer(scheduled),
                     optim::Clipping::of(update.norm.value_or(0), update.norm ? update.max_norm : 0,

@@ -2,8 +2,6 @@
 
 #include <algorithm>
 
-#include "paceline/base/copy.h"
-
 namespace paceline::parameter_server {
 
 ScriptBuffers::ScriptBuffers(std::span<const ShardPart> parts) {
@@ -16,7 +14,8 @@ ScriptBuffers::ScriptBuffers(std::span<const ShardPart> parts) {
 }
 
 bool ScriptBuffers::take(const protocol::Update& update, std::span<const HeldPush* const> pushes,
-                         Version version, std::span<float> parameters) {
+                         Version version, std::span<float> parameters,
+                         processing::Processor& processor) {
   const auto is_of_script = [](const HeldPush* push) { return !push->hyperparameters.empty(); };
   const bool is_decoded = update.weights.size() != pushes.size();
   if (is_decoded || std::ranges::none_of(pushes, is_of_script)) return false;
@@ -26,9 +25,13 @@ bool ScriptBuffers::take(const protocol::Update& update, std::span<const HeldPus
     if (chosen == nullptr || pushes[i]->push < chosen->push) chosen = pushes[i];
   }
   if (chosen == nullptr) return true;
-  for (const Place& place : places_) {
-    copy_to(chosen->values().buffer(place.begin, place.count),
-            parameters.subspan(place.begin).begin());
+  // A copy on a GPU has a fixed cost, so neighbours share one.
+  for (auto place = places_.begin(); place != places_.end();) {
+    const std::uint64_t begin = place->begin;
+    std::uint64_t count = 0;
+    for (; place != places_.end() && place->begin == begin + count; ++place) count += place->count;
+    processing::copy(processor, chosen->values().buffer(begin, count),
+                     parameters.subspan(begin, count));
   }
   taken_ = version;
   return true;

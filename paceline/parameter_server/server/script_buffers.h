@@ -21,7 +21,8 @@ class ScriptBuffers {
   // Makes the buffers of `version` from the pushes of its update. Returns false, and changes
   // nothing, if they have differences instead of values, as code words and C++ models do.
   bool take(const protocol::Update& update, std::span<const HeldPush* const> pushes,
-            Version version, std::span<float> parameters);
+            Version version, std::span<float> parameters,
+            processing::Processor& processor = processing::serial_processor());
 
  private:
   bool is_offered_by(const HeldPush& push) const;

@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -195,7 +196,8 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   if (!rows) return refuse(rows.error());
   auto pieces = pieces_of_push(message.compression, sections.dense, configure_.parts);
   if (!pieces) return refuse(pieces.error());
-  const DenseValues values{sections.dense, *pieces};
+  const Payload dense = for_kernels({sections.dense, *pieces});
+  const DenseValues values{dense, *pieces};
   if (report_if_corrupt(
           push, values, *rows, message.norm,
           message.hyperparameters.empty() ? BufferContent::Differences : BufferContent::Values)) {
@@ -206,13 +208,19 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   if (fits) fits = merger_->check(message, values, version_);
   if (!fits) return refuse(fits.error());
   const Version used = std::min(worker->version, message.earlier_weights.value_or(worker->version));
-  worker->held.push_back({push, message.samples, sections.dense, message.hyperparameters,
-                          message.failed, message.norm, used, message.reduction,
-                          arrival_of(encoded, arrival), std::move(*rows), message.begins_next,
-                          std::move(*pieces)});
+  worker->held.push_back({push, message.samples, dense, message.hyperparameters, message.failed,
+                          message.norm, used, message.reduction, arrival_of(encoded, arrival),
+                          std::move(*rows), message.begins_next, std::move(*pieces)});
   ++held_count_;
   unreported_.push_back(push);
   follow();
+}
+
+// Up to three kernels read a push, so it goes to a GPU only once.
+Payload Server::for_kernels(const DenseValues& values) {
+  const bool fits = values.plain_size() == shard_.dense().size_bytes();
+  return fits && uses_only_kernels() ? processing::upload(*options_.processor, values.payload)
+                                     : values.payload;
 }
 
 // Returns true if the values are corrupt.

@@ -60,6 +60,10 @@ class Server {
   core::Outputs step(Time now, const core::Input& input,
                      core::Outputs outputs = {});  // Appends to `outputs`.
 
+  // Whether a GPU can do all its arithmetic. It is false until the server is configured.
+  bool uses_only_kernels() const { return merger_ && merger_->uses_only_kernels(); }
+  bool is_configured() const { return shard_.is_configured(); }
+
   // Checkers and tests read these.
   std::span<const float> parameters() const { return shard_.parameters(); }
   Version version() const { return version_; }
@@ -93,6 +97,7 @@ class Server {
   std::vector<HeldPush*> held_in_order();
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
   void forget(const PushId& push);
+  Payload for_kernels(const DenseValues& values);
   bool report_if_corrupt(const PushId& push, const DenseValues& values, const RowSection& rows,
                          double stated_norm, BufferContent buffers = BufferContent::Differences);
   void measure(const protocol::Decide& decide);

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/processing/residence.h"
+
 namespace paceline::parameter_server {
 namespace {
 
@@ -12,8 +14,9 @@ constexpr std::size_t kMaxMarkers = 16;  // Maximum number of versions that serv
 
 CachedModel::CachedModel(TableCache& tables, std::vector<Tensor> tensors,
                          std::uint64_t dataset_size, std::string inputs,
-                         std::vector<protocol::Fact> facts)
+                         std::vector<protocol::Fact> facts, processing::Processor& processor)
     : tables_(tables),
+      processor_(processor),
       tensors_(std::move(tensors)),
       dataset_size_(dataset_size),
       inputs_(std::move(inputs)),
@@ -54,6 +57,11 @@ Payload CachedModel::shard(std::size_t server) const {
   return tables_.whole_shard(static_cast<std::uint32_t>(server), cached_->dense[server]);
 }
 
+Payload CachedModel::on_host(Payload values) const {
+  HeapPool pool;
+  return processing::download(processor_, std::move(values), pool);
+}
+
 std::optional<protocol::CommitMarker> CachedModel::marker() const {
   return cached_ ? std::optional(cached_->marker) : std::nullopt;
 }
@@ -65,7 +73,7 @@ Payload CachedModel::piece(const protocol::FetchWeights& wanted) const {
   for (std::size_t s = 0; s < cached_->dense.size(); ++s) {
     const Payload values = shard(s);
     const std::uint64_t size = size_of(values);
-    if (offset < size) return slice(values, offset, std::min(kPieceBytes, size - offset));
+    if (offset < size) return on_host(slice(values, offset, std::min(kPieceBytes, size - offset)));
     offset -= size;
   }
   return nullptr;
@@ -87,7 +95,7 @@ std::optional<core::Checkpoint> CachedModel::checkpoint() const {
                               .facts = facts_,
                               .optimizer_lag = progress.samples};
   for (std::size_t s = 0; s < cached_->dense.size(); ++s) {
-    const Payload values = shard(s);
+    const Payload values = on_host(shard(s));
     checkpoint.shards.push_back({floats(values).size(), values});
   }
   if (!core::check_finite(checkpoint)) return std::nullopt;

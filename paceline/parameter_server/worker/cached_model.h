@@ -10,6 +10,7 @@
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/io.h"
 #include "paceline/parameter_server/tables/table_cache.h"
+#include "paceline/processing/processor.h"
 
 namespace paceline::parameter_server {
 
@@ -24,10 +25,11 @@ namespace paceline::parameter_server {
 // It needs memory for the dense values of one model, and of a second while the next one arrives.
 class CachedModel {
  public:
-  // `tables` outlives the cache. The next arguments are those of the worker's TrainerInfo. `facts`
-  // are as in a Checkpoint.
+  // `tables` and `processor` outlive the cache. The other arguments are those of the worker's
+  // TrainerInfo. `facts` are as in a Checkpoint.
   CachedModel(TableCache& tables, std::vector<Tensor> tensors, std::uint64_t dataset_size,
-              std::string inputs, std::vector<protocol::Fact> facts = {});
+              std::string inputs, std::vector<protocol::Fact> facts = {},
+              processing::Processor& processor = processing::serial_processor());
 
   void note(const core::Received& received);  // Call it with each message that the worker gets.
   void note(const core::Compute& step);       // Call it with each step that begins.
@@ -49,9 +51,11 @@ class CachedModel {
   };
 
   void cache_if_marked();
-  Payload shard(std::size_t server) const;
+  Payload shard(std::size_t server) const;  // It may lie on a GPU.
+  Payload on_host(Payload values) const;
 
   TableCache& tables_;
+  processing::Processor& processor_;
   const std::vector<Tensor> tensors_;
   const std::uint64_t dataset_size_;
   const std::string inputs_;

@@ -21,7 +21,8 @@ Worker::Worker(WorkerOptions options, BufferPool& pool)
       pool_(pool),
       cached_(tables_, options_.trainer.tensors, options_.trainer.dataset_size,
               options_.trainer.inputs,
-              core::facts_of(options_.trainer.profile, options_.trainer.untrained)) {}
+              core::facts_of(options_.trainer.profile, options_.trainer.untrained),
+              *options_.processor) {}
 
 core::Outputs Worker::step(Time now, const core::Input& input, core::Outputs outputs) {
   if (session_.state() == SessionState::Stopped) return outputs;

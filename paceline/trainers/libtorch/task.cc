@@ -21,7 +21,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/processing/tensor_list.h"
-#include "paceline/runtime/threaded_processor.h"
+#include "paceline/runtime/worker_gpu.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::trainers {
@@ -42,6 +42,13 @@ const std::map<at::ScalarType, std::string>& type_names() {
 bool is_plain(const at::Tensor& tensor) {
   return tensor.is_cpu() && tensor.layout() == at::kStrided && tensor.scalar_type() == at::kFloat &&
          tensor.is_contiguous();
+}
+
+// A kernel may also use a tensor on the processor's GPU, once that has ended its queued work.
+bool is_for_kernels(const at::Tensor& tensor) {
+  if (tensor.is_cpu()) return is_plain(tensor);
+  return tensor.layout() == at::kStrided && tensor.scalar_type() == at::kFloat &&
+         tensor.is_contiguous() && runtime::live_processor().is_on_device(tensor.const_data_ptr());
 }
 
 // LibTorch has no const tensors, so the caller must not write to a view of const values.
@@ -84,6 +91,14 @@ void for_each_piece(const Shards& shards, std::size_t begin, std::size_t size, V
     begin -= from;
     size -= count;
   }
+}
+
+void copy_out(std::span<const std::span<const float>> shards, std::size_t begin,
+              std::span<float> to) {
+  for_each_piece(shards, begin, to.size(), [&](std::span<const float> piece) {
+    processing::copy(runtime::live_processor(), piece, to.first(piece.size()));
+    to = to.subspan(piece.size());
+  });
 }
 
 std::uint64_t total(const auto& shards) {
@@ -134,20 +149,13 @@ class FlatModel {
     for (Part& part : parts_) {
       const std::size_t size = part.what.size();
       if (part.what.kind == TensorKind::Trained) part.value.mutable_grad() = at::Tensor();
-      if (is_plain(part.value) && part.what.kind != TensorKind::Buffer) {
-        float* to = part.value.mutable_data_ptr<float>();
-        for_each_piece(shards, part.begin, size, [&](std::span<const float> piece) {
-          processing::copy(runtime::live_processor(), piece, {to, piece.size()});
-          to += piece.size();
-        });
+      if (is_for_kernels(part.value) && part.what.kind != TensorKind::Buffer) {
+        copy_out(shards, part.begin, {part.value.mutable_data_ptr<float>(), size});
         continue;
       }
-      std::span<const float> values;
-      copy_.clear();
-      for_each_piece(shards, part.begin, size, [&](std::span<const float> piece) {
-        if (piece.size() < size) copy_.insert(copy_.end(), piece.begin(), piece.end());
-        values = piece.size() < size ? std::span<const float>(copy_) : piece;
-      });
+      copy_.resize(size);
+      copy_out(shards, part.begin, copy_);
+      const std::span<const float> values = copy_;
       if (part.what.kind == TensorKind::Trained) {
         write(values, part.value);
         continue;
@@ -196,11 +204,11 @@ class FlatModel {
     double squares = 0;              // Of its last gradient.
   };
 
-  // Returns the gradient in float32 on the host, or null for zeros. It lasts until the next call.
+  // Returns the gradient in float32, or null for zeros. It lasts until the next call.
   float* float_gradient(const Part& part) {
     const at::Tensor& gradient = part.value.grad();
     const bool has_gradient = part.what.kind == TensorKind::Trained && gradient.defined();
-    if (has_gradient && is_plain(gradient)) return gradient.mutable_data_ptr<float>();
+    if (has_gradient && is_for_kernels(gradient)) return gradient.mutable_data_ptr<float>();
     if (!has_gradient && part.what.kind != TensorKind::Buffer) return nullptr;
     copy_.resize(part.what.size());
     if (has_gradient) {
@@ -289,7 +297,9 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
     if (!task_.loss) return;
     initial_ = model_.get();
     for (const NamedTensor& tensor : task_.tensors) {
-      if (tensor.value.defined() && !tensor.value.is_cpu()) gpu_ = tensor.value.device();
+      if (!tensor.value.defined() || tensor.value.is_cpu() || tensor.value.numel() == 0) continue;
+      gpu_ = tensor.value.device();
+      device_.address = tensor.value.const_data_ptr();
     }
     // LibTorch calls a hook as soon as a parameter has its gradient, between two layers of the
     // backward pass.
@@ -305,6 +315,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   TorchTask(const TorchTask&) = delete;
   TorchTask& operator=(const TorchTask&) = delete;
 
+  core::ModelDevice device() const override { return device_; }
   std::uint64_t parameter_count() const override { return model_.size(); }
   std::vector<Tensor> tensors() const override { return model_.tensors(); }
   void initial_parameters(std::span<float> parameters) override {
@@ -315,6 +326,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
     set_up_torch();
     cancelled_ = what.cancelled;
     auto result = at_border("computing a gradient", [&]() -> core::GradientResult {
+      await_gpu();
       model_.set(what.parameters);
       if (task_.set_training) task_.set_training(true);
       seed_generators(what.seed);
@@ -328,7 +340,9 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
       const bool overlaps = what.on_final && loss.is_cpu() && !gpu_;
       backward_ = {.task = overlaps ? &what : nullptr, .announced = model_.size()};
       loss.backward();
+      await_gpu();
       model_.get_gradient(what.gradient, true);
+      runtime::share_model_gpu();
       return {.loss = loss.item<float>(), .squared_norm = model_.squared_norm()};
     });
     backward_ = {};
@@ -363,6 +377,11 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
     backward_.task->on_final(backward_.announced);
   }
 
+  // The processor's kernels have a stream of their own. A blocking copy waits for LibTorch's.
+  void await_gpu() const {
+    if (gpu_) static_cast<void>(at::zeros({1}, *gpu_).cpu());
+  }
+
   void seed_generators(std::uint64_t seed) const {
     at::Generator(at::detail::getDefaultCPUGenerator()).set_current_seed(seed);
     // A third party's device need not have a generator.
@@ -381,6 +400,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
 
   Task task_;
   std::optional<at::Device> gpu_;  // The model's device, unless that is the CPU.
+  core::ModelDevice device_;
   Backward backward_;
   FlatModel model_;
   std::vector<float> initial_;

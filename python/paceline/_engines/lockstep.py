@@ -17,7 +17,7 @@ from typing import Any, Literal, cast
 import torch
 from torch.utils.dlpack import to_dlpack
 
-from paceline._base import process, saving
+from paceline._base import gpu, process, saving
 from paceline._base.arguments import MAX_COUNT
 from paceline._base.backend import Assignment, DecisionsArrived, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
@@ -302,6 +302,7 @@ def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> s
             "untrained": model.frozen.hash(),
             "scales_loss": bool(replica.scalers),
             "placement": Placement.of(model.devices())._asdict(),
+            "device": gpu.describe(model.one_per_device),
             "phase": enrollment.phase._asdict(),
             "auditing": enrollment.auditing._asdict(),
             "bf16_share": half_precision / model.size,

@@ -20,7 +20,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
-from paceline._base import process, saving
+from paceline._base import gpu, process, saving
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
 from paceline._engines import policy_start, pull
@@ -341,6 +341,8 @@ class PolicyBackend:
             self._push_seconds += time.perf_counter() - began
             return
         self._guard.check()
+        if self._trained_epoch is None:
+            gpu.share(self._replica.model.accelerators())
         self._end_push(seconds)
         if self._trained_epoch is None and self._settings.is_main_now:  # A short run may have no checkpoint.
             self._guard.check_all_rows_next()
@@ -470,7 +472,7 @@ class PolicyBackend:
         return self._worker.read(offset, to_dlpack(out))
 
     def _write_model(self) -> None:
-        self._guard.note_pull(pull.store(self._worker.shards(), self._replica.model))
+        self._guard.note_pull(pull.store(self._worker, self._replica.model))
         for table in self._tables:
             table.pull()
         self._replica.mark_refreshed()

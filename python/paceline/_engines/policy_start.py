@@ -10,7 +10,7 @@ import zlib
 
 from torch.utils.dlpack import to_dlpack
 
-from paceline._base import advice
+from paceline._base import advice, gpu
 from paceline._base.backend import Enrollment
 from paceline._base.environment import Settings
 from paceline._data.order import Order
@@ -86,6 +86,7 @@ def join(
         },
         "scalars": scalars,
         "profile": enrollment.profile,
+        "device": gpu.describe(model.one_per_device),
         "weight_bytes": enrollment.weight_bytes,
         "training_bytes": 0,  # The servers hold the optimizer's state.
     }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Sequence
 
 import torch
@@ -11,35 +10,35 @@ from torch.utils.dlpack import to_dlpack
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state.chunks import Chunk, chunks_of, transfer_dtype
+from paceline._state.kernel_pass import KernelPass
 from paceline._state.tensors import FlatModel
 from paceline._state.values import bits_of
-from paceline._worker import HostTensors
+from paceline._worker import PolicyWorker
 
 
-def store(shards: Sequence[torch.Tensor], model: FlatModel) -> list[int]:
-    """Copies the dense tensors into the model. Returns their `checksums`, which the same pass takes on the host."""
+def store(worker: PolicyWorker, model: FlatModel) -> list[int]:
+    """Copies the dense tensors into the model. Returns their `checksums`, which the same kernel takes."""
     dense = model.tensors()[: model.dense_count]
-    host = HostTensors(dense, model.offsets)
-    sums = host.scatter([*map(to_dlpack, shards)])[model.buffer_count :]
+    kernel = KernelPass([*dense], model.offsets)
+    sums = worker.store(kernel.ready())[model.buffer_count :]
+    kernel.write_back()
     _compat.note_writes(dense)
-    starts = [0, *itertools.accumulate(map(len, shards))]
 
     def stage() -> None:
-        for chunk in _other_chunks(model, dense, host.others):
-            slices = (shard[max(0, chunk.start - at) : max(0, chunk.stop - at)] for shard, at in zip(shards, starts))
-            first, *others = filter(len, slices)
-            sent = torch.cat([first, *others]) if others else first
+        for chunk in _other_chunks(model, dense, kernel.others):
+            sent = torch.empty(chunk.stop - chunk.start, dtype=torch.float32, device="cpu")
+            worker.read(chunk.start, to_dlpack(sent))
             chunk.unpack(transfers.upload(sent, chunk.device, transfer_dtype(chunk.dtype, 1)))
 
-    model.copier.run(stage, map(dense.__getitem__, host.others))
-    return sums + _other_sums(model, dense, host.others)
+    model.copier.run(stage, map(dense.__getitem__, kernel.others))
+    return sums + _other_sums(model, dense, kernel.others)
 
 
 def checksums(model: FlatModel) -> list[int]:
     """Returns one integer for each dense parameter, and one for each chunk that C++ cannot read."""
     dense = model.tensors()[: model.dense_count]
-    host = HostTensors(dense, model.offsets)
-    return host.checksums()[model.buffer_count :] + _other_sums(model, dense, host.others)
+    kernel = KernelPass([*dense], model.offsets)
+    return kernel.ready().checksums()[model.buffer_count :] + _other_sums(model, dense, kernel.others)
 
 
 def _other_chunks(model: FlatModel, dense: Sequence[torch.Tensor], others: Sequence[int]) -> list[Chunk]:

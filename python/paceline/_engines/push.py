@@ -7,7 +7,7 @@ import itertools
 import math
 import operator
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import cast
+from typing import SupportsFloat, cast
 
 import torch
 
@@ -15,9 +15,10 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._engines.clipping import Clipping, values_of
 from paceline._engines.tables import Table
-from paceline._state.chunks import chunks_of, transfer_dtype
+from paceline._state.chunks import chunks_of, reciprocal, transfer_dtype
+from paceline._state.kernel_pass import KernelPass
 from paceline._state.replica import Replica
-from paceline._worker import HostTensors, PolicyWorker
+from paceline._worker import TensorList, PolicyWorker
 
 _Tensors = dict[int, torch.Tensor | None]  # By their ascending indices. None stands for zeros.
 
@@ -35,7 +36,10 @@ class Push:
 
     A bucket is sent as soon as the backward pass has completed it. But the script may change its gradients until its
     step, and no hook shows that. So the push compares each tensor's checksum at the step. After a change it writes all
-    again, and no longer overlaps. C++ reads the tensors on the host, and PyTorch stages the others.
+    again, and no longer overlaps. Kernels read the tensors of the host and of the worker's GPU, and PyTorch stages the
+    others.
+
+    Under a GradScaler, the early buckets leave unscaled, with the checksums that they will have after `unscale_`.
 
     Each optimizer's step takes the gradients of its own parameters, because the script may clear them before the next
     optimizer steps. `present` has the indices of the buffers and the gradients that the push has taken.
@@ -60,6 +64,8 @@ class Push:
         self._sums: dict[int, int] = {}  # Checksums after the backward pass.
         self._other_sums: dict[int, torch.Tensor] = {}  # Sums of the gradients that C++ cannot read.
         self._unsent = len(self._model.buckets)
+        self._scale: SupportsFloat = 1.0  # Loss scale of the running backward pass.
+        self._is_sending = False  # Whether the copier may have yet to take the checksums of a bucket.
         self.clipping = Clipping(self._model, lambda: bool(self._complete) and not self.present)
 
     def begin(self) -> None:
@@ -69,7 +75,7 @@ class Push:
 
     def add(self, index: int) -> None:
         """A backward pass that seems to be the window's last has completed the gradient of this tensor."""
-        if index in self._complete or self._replica.scales_loss:
+        if index in self._complete:
             self._overlaps = False
             self._withdraw()
         parameter = self._parameters[index]
@@ -77,12 +83,14 @@ class Push:
             parameter.grad = parameter.grad.coalesce()
         if not self._unnoted:
             _compat.after_backward(self._end_backward)
+        if not self._complete:
+            self._scale = transfers.number(_compat.only_loss_scale(self._replica.scalers))
         self._complete.add(index)
         self._unnoted.add(index)
         buckets = self._model.buckets
         while self._overlaps and self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
             self._unsent -= 1
-            self._note(buckets[self._unsent], sends=True)
+            self._send(buckets[self._unsent])
 
     def _end_backward(self) -> None:
         if self.clipping.max_norm or self.clipping.max_value:
@@ -91,14 +99,37 @@ class Push:
                 "the script clips its gradients before its last backward pass, and the servers clip after it",
             )
         self._note(sorted(self._unnoted))
+        if self._is_sending:  # The script may change its gradients next.
+            self._is_sending = False
+            self._model.copier.wait()
 
-    def _note(self, indices: Collection[int], sends: bool = False) -> None:
+    def _note(self, indices: Collection[int]) -> None:
         self._unnoted.difference_update(indices)
-        if not indices or self._replica.scales_loss:  # A GradScaler changes all gradients anyway.
+        if not indices or self._replica.scales_loss:  # Only the sent buckets of a GradScaler need a check.
             return
-        sums, others = self._read(self._gradients(indices), 1.0 if sends else None, announces=sends)
+        sums, others = self._read(self._gradients(indices))
         self._sums |= sums
         self._other_sums |= others
+
+    def _send(self, bucket: range) -> None:
+        """The copier waits until a GPU has computed the bucket, so the backward pass goes on meanwhile."""
+        gradients, model, scale = self._gradients(bucket), self._model, self._scale
+        kernel = KernelPass([*gradients.values()], model.offsets, bucket)
+        others = _others_in(kernel, gradients)
+        if others and self._replica.scales_loss:  # Their sums would not tell unscaling from an edit.
+            self._overlaps, self._unsent = False, self._unsent + 1
+            return
+        self._unnoted.difference_update(bucket)
+        self._other_sums |= {index: _sum(tensor) for index, tensor in others.items()}
+        self._is_sending |= len(others) < len(gradients)
+
+        def send() -> None:
+            unscaling = reciprocal(float(scale))
+            self._sums.update(zip(bucket, self._worker.write(kernel.ready(), unscaling, unscaling)))
+            self._stage(others, 1.0)
+            self._worker.announce(model.offsets[bucket.start])
+
+        model.copier.start(send, gradients.values())
 
     @torch.no_grad()
     def take(self, indices: Sequence[int], unscaling: float, weight: float, buffers: Sequence[torch.Tensor]) -> None:
@@ -108,15 +139,17 @@ class Push:
         model, factor = self._model, unscaling * weight
         if not self.present and len(self._replica.optimizers) > 1:  # The script may have set gradients by hand.
             self._note(sorted(self._parameters.keys() - indices - self._sums.keys()))
-        if factor != 1:  # The early buckets lack the factor.
+        if weight != 1:  # The early buckets lack the factor.
             self._withdraw()
         gradients = self._gradients(indices)
         first_sent = min(model.buckets[self._unsent - 1].stop, model.dense_count)
         unsent = dict(itertools.islice(gradients.items(), bisect.bisect_left(indices, first_sent)))
         rest = dict(itertools.islice(gradients.items(), len(unsent), None))
-        if any([self._has_changed(*self._read(unsent, factor)), self._has_changed(*self._read(rest))]):
+        written, checked = self._read(unsent, factor, unscaling), self._read(rest, None, unscaling)
+        if self._has_changed(*written) or self._has_changed(*checked):
             self._overlaps = False
-            self._report("changed_gradients", f"{_CHANGED}. {_NO_CLIPPING if self._tables else _HOW_TO_CLIP}")
+            if not self._replica.scales_loss:  # Several scalers may explain the change.
+                self._report("changed_gradients", f"{_CHANGED}. {_NO_CLIPPING if self._tables else _HOW_TO_CLIP}")
             if self._withdraw():
                 self._read(rest, factor)
         self._read(dict(enumerate(buffers or [None] * model.buffer_count)), 1.0)
@@ -159,19 +192,17 @@ class Push:
         return has_sent
 
     def _read(
-        self, tensors: _Tensors, factor: float | None = None, announces: bool = False
+        self, tensors: _Tensors, factor: float | None = None, unscaling: float = 1.0
     ) -> tuple[dict[int, int], dict[int, torch.Tensor]]:
         """Returns the checksums, and the sums that C++ cannot take. With a factor, the same pass writes the push."""
-        indices, model = [*tensors], self._model
-        host = HostTensors([*tensors.values()], model.offsets, indices)
-        sums = host.checksums() if factor is None else self._worker.write(host, factor)
-        others = {indices[position]: cast(torch.Tensor, tensors[indices[position]]) for position in host.others}
-        if factor is not None and (others or announces):
-            first = model.offsets[indices[0]] if announces else None
-            model.copier.start(lambda: self._stage(others, factor, first), others.values())
-        return dict(zip(indices, sums)), {index: _sum(tensor) for index, tensor in others.items()}
+        kernel = KernelPass([*tensors.values()], self._model.offsets, [*tensors])
+        listed, others = kernel.ready(), _others_in(kernel, tensors)
+        sums = listed.checksums(unscaling) if factor is None else self._worker.write(listed, factor, unscaling)
+        if factor is not None and others:
+            self._model.copier.start(lambda: self._stage(others, factor), others.values())
+        return dict(zip(tensors, sums)), {index: _sum(tensor) for index, tensor in others.items()}
 
-    def _stage(self, tensors: dict[int, torch.Tensor], factor: float, final_from: int | None) -> None:
+    def _stage(self, tensors: dict[int, torch.Tensor], factor: float) -> None:
         for index in (index for index, tensor in tensors.items() if tensor.is_sparse):
             self._warn(f"{self._model.names[index]} {_NO_TABLE}")
         chunks = chunks_of(
@@ -179,11 +210,14 @@ class Push:
         )
         packed = (chunk.pack().to(transfer_dtype(chunk.dtype, 1)) for chunk in chunks)
         for chunk, values in zip(chunks, transfers.download(packed)):
-            host = HostTensors([values], [chunk.start])
+            host = TensorList([values], [chunk.start])
             assert not host.others, f"cannot read a gradient of the type {type(values)}"
             self._worker.write(host, factor)
-        if final_from is not None:
-            self._worker.announce(final_from)
+
+
+def _others_in(kernel: KernelPass, tensors: _Tensors) -> dict[int, torch.Tensor]:
+    indices = [*tensors]
+    return {indices[position]: cast(torch.Tensor, tensors[indices[position]]) for position in kernel.others}
 
 
 def _differ(before: float, now: float) -> bool:

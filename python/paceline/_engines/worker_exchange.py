@@ -10,7 +10,7 @@ from paceline._base import saving
 from paceline._base.backend import Rerouted
 from paceline._state.flat_view import FlatView
 from paceline._state.tensors import FlatModel
-from paceline._worker import HostTensors, LockstepWorker, Outcome, Precision
+from paceline._worker import TensorList, LockstepWorker, Outcome, Precision
 
 _PRECISIONS = {torch.float16: Precision.FLOAT16, torch.bfloat16: Precision.BFLOAT16, torch.float32: Precision.FLOAT32}
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
@@ -19,18 +19,18 @@ _POLL_SECONDS = 0.0003
 
 
 class _LendingView(FlatView):
-    """Lends the gradients on the host to the worker, so they bypass the vector. See its class `Gradient`."""
+    """Lends the gradients that kernels can read to the worker, so they bypass the vector. See its class `Gradient`."""
 
     def __init__(self, worker: LockstepWorker, model: FlatModel, vector: torch.Tensor) -> None:
         super().__init__(model.shapes, vector[-model.size :])
         self._worker = worker
-        self.lent: list[HostTensors] = []  # The worker has pointers to these.
+        self.lent: list[TensorList] = []  # The worker has pointers to these.
 
-    def _gather(self, tensors: HostTensors, factor: float) -> None:
+    def _gather(self, tensors: TensorList, factor: float) -> None:
         self.lent.append(tensors)
         self._worker.lend(tensors, factor)
 
-    def _scatter(self, tensors: HostTensors, factor: float) -> None:
+    def _scatter(self, tensors: TensorList, factor: float) -> None:
         self._worker.read_mean(tensors, factor)
 
 

@@ -11,8 +11,9 @@ from torch.utils.dlpack import to_dlpack
 from paceline import _compat
 from paceline._base import transfers
 from paceline._state.chunks import StagedCopy, reciprocal
+from paceline._state.kernel_pass import KernelPass
 from paceline._state.sparse_rows import to_marked_dense
-from paceline._worker import HostTensors
+from paceline._worker import TensorList
 
 Tensors = Sequence[torch.Tensor | None]
 
@@ -20,8 +21,8 @@ Tensors = Sequence[torch.Tensor | None]
 class FlatView:
     """A vector on the CPU or on the model's only device, with a view for each tensor of a `FlatModel`.
 
-    Jobs of its copier call `load` and `store`. C++ copies between the host's memory and a float32 vector on the host,
-    in one pass. PyTorch copies all other tensors.
+    Jobs of its copier call `load` and `store`. A kernel copies between a float32 vector on the host and the tensors
+    of the host or of the worker's GPU, in one pass. PyTorch copies all other tensors.
     """
 
     def __init__(self, shapes: Sequence[torch.Size], vector: torch.Tensor) -> None:
@@ -35,9 +36,9 @@ class FlatView:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
         others: Iterable[int] = range(len(tensors))
         if self._is_plain:
-            host = HostTensors([*tensors], self.offsets[bucket.start : bucket.stop + 1])
-            self._gather(host, reciprocal(scale))
-            others = host.others
+            kernel = KernelPass([*tensors], self.offsets[bucket.start : bucket.stop + 1])
+            self._gather(kernel.ready(), reciprocal(scale))
+            others = kernel.others
         elif any(tensor is None for tensor in tensors):
             self.vector[self.offsets[bucket.start] : self.offsets[bucket.stop]].zero_()
         rest = {bucket[at]: to_marked_dense(one, scale) for at in others if (one := tensors[at]) is not None}
@@ -52,20 +53,21 @@ class FlatView:
         """Copies the vector times `scale` into the dense tensors of a bucket, and skips each None."""
         others: Iterable[int] = range(len(tensors))
         if self._is_plain:
-            host = HostTensors([*tensors], self.offsets[bucket.start : bucket.stop + 1])
-            self._scatter(host, scale)
+            kernel = KernelPass([*tensors], self.offsets[bucket.start : bucket.stop + 1])
+            self._scatter(kernel.ready(), scale)
+            kernel.write_back()
             _compat.note_writes([tensor for tensor in tensors if tensor is not None])
-            others = host.others
+            others = kernel.others
         rest = {bucket[at]: one for at in others if (one := tensors[at]) is not None}
         if staged := self._take_staged(rest):
             self._staged_copy(bucket, staged).store([*staged.values()], scale)
         if views := [self.views[index] for index in rest]:
             _compat.copy_all([*rest.values()], _compat.scaled(views, scale))
 
-    def _gather(self, tensors: HostTensors, factor: float) -> None:
+    def _gather(self, tensors: TensorList, factor: float) -> None:
         tensors.gather([to_dlpack(self.vector)], factor)
 
-    def _scatter(self, tensors: HostTensors, factor: float) -> None:
+    def _scatter(self, tensors: TensorList, factor: float) -> None:
         tensors.scatter([to_dlpack(self.vector)], factor)
 
     def _take_staged(self, tensors: dict[int, torch.Tensor]) -> dict[int, torch.Tensor]:

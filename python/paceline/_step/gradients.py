@@ -342,5 +342,4 @@ class GradientAverager:
         return float(self._fetch_scale())
 
     def _fetch_scale(self) -> SupportsFloat:
-        used = list(filter(_compat.has_scaled, self._scalers))
-        return transfers.number(_compat.loss_scale(used[0])) if len(used) == 1 else 1.0
+        return transfers.number(_compat.only_loss_scale(self._scalers))

@@ -113,6 +113,8 @@ bool Observer::on_input(Time now, const core::Input& input, const core::RunStats
       take(now, rank, *telemetry);
     }
   }
+  if (telemetry && received->from.role == Role::Server && received->from.index == 0)
+    servers_place_ = valid_text(telemetry->device, protocol::kMaxMetricName);
   if (telemetry == nullptr) lanes_.on_input(now, input);
   return telemetry == nullptr;
 }
@@ -344,6 +346,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
     status["reason"] = policy_reason(policy, config.code.scheme != "none");
     status["stalls"] = stalls_.to_json();
   }
+  status["servers_compute_on"] = or_null(servers_place_);
   status["min_hosts"] = config.cluster.min_machines;
   // A run that resumes knows only its batches, until a script says how many make a step.
   const bool is_unknown =

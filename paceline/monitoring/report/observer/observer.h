@@ -100,6 +100,7 @@ class Observer {
   PartitionStatus partitions_;
   PolicyStalls stalls_;
   std::vector<WorkerWatch> workers_;
+  std::string servers_place_;   // Where the first server computes, and why.
   protocol::Telemetry script_;  // The script's counts of steps, without metrics.
   Rate applied_;
   Rate worker_steps_;

@@ -1,6 +1,8 @@
 #include "paceline/parameter_server/push/coded/code_word.h"
 
 #include <algorithm>
+#include <cmath>
+#include <limits>
 #include <map>
 #include <utility>
 
@@ -11,6 +13,7 @@
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server::coded {
 namespace {
@@ -46,6 +49,43 @@ class CodeWordEncoder final : public GradientEncoder {
 
  private:
   BufferPool& pool_;
+  Partitions partitions_;
+};
+
+// The code word is the sum of a group's gradients, which kernels can compute.
+class GroupSumEncoder final : public GradientEncoder {
+ public:
+  GroupSumEncoder(const EncoderOptions& options, const coding::GradientCode& code)
+      : pool_(*options.pool),
+        processor_(*options.processor),
+        partitions_(options, code, *options.processor) {}
+
+  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
+    return partitions_.with_samples(count, batch);
+  }
+
+  core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
+                              const std::atomic<bool>& cancelled) override {
+    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    if (!computed.error.empty() || cancelled) return computed;
+    double squares = 0;
+    for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
+      const MutablePayload sum =
+          processing::take(processor_, size_of(compute.parameters[s]), pool_);
+      partitions_.sum_into(s, floats(sum));
+      squares += optim::measure(processor_, optim::Mean(floats(sum))).trained;
+      computed.parts.push_back(
+          {compute.is_unsent(s) ? sum : processing::download(processor_, sum, pool_)});
+    }
+    if (!std::isfinite(squares)) computed.error = to_string(overflow_in_code_word());
+    computed.norm = std::fmin(std::sqrt(squares), double{std::numeric_limits<float>::max()});
+    partitions_.forget();
+    return computed;
+  }
+
+ private:
+  BufferPool& pool_;
+  processing::Processor& processor_;
   Partitions partitions_;
 };
 
@@ -97,6 +137,8 @@ class CodeWordMerger final : public PushMerger {
     return {};
   }
 
+  bool uses_only_kernels() const override { return is_plain_sum_; }
+
  private:
   std::size_t size_;
   protocol::Coding coding_;
@@ -108,8 +150,8 @@ class CodeWordMerger final : public PushMerger {
 
 std::shared_ptr<GradientEncoder> make_code_word_maker(const EncoderOptions& options,
                                                       const coding::GradientCode& code) {
-  auto encoder = std::make_shared<CodeWordEncoder>(options, code);
-  if (!sends_group_sums(code)) return encoder;
+  if (!sends_group_sums(code)) return std::make_shared<CodeWordEncoder>(options, code);
+  auto encoder = std::make_shared<GroupSumEncoder>(options, code);
   const auto partitions = code.partitions_of(slot_in(options.coding, options.worker).value_or(0));
   return with_quantization(std::move(encoder), options, partitions.empty() ? 0 : partitions[0]);
 }

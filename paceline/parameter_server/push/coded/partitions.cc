@@ -4,14 +4,16 @@
 
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
-#include "paceline/coding/encode.h"
 #include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server::coded {
 
-Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode& code)
+Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode& code,
+                       processing::Processor& processor)
     : pool_(*options.pool),
+      processor_(processor),
       shards_(options.shards),
       components_(code.shape().components),
       seed_(options.seed) {
@@ -54,11 +56,9 @@ std::uint32_t Partitions::with_samples(std::uint64_t count, std::uint64_t batch)
 // Replaces all gradients so far by their weighted sum. One worker may compute a thousand partitions
 // of the data, and could not keep a gradient for each.
 void Partitions::fold_into(std::size_t held) {
-  const MutablePayload sum = pool_.take(size_of(gradients_[held]));
-  for (std::size_t s = 0; s < shards_.size(); ++s) {
-    coding::encode<float>(weights_, 1, of_shard(s),
-                          floats(sum).subspan(shards_[s].begin, shards_[s].count));
-  }
+  const MutablePayload sum = processing::take(processor_, size_of(gradients_[held]), pool_);
+  for (std::size_t s = 0; s < shards_.size(); ++s)
+    sum_into(s, floats(sum).subspan(shards_[s].begin, shards_[s].count));
   std::ranges::fill(gradients_, nullptr);
   gradients_[held] = sum;
   weights_[held] = 1;
@@ -78,7 +78,7 @@ core::GradientComputed Partitions::compute(Trainer& trainer, const core::Compute
   for (std::size_t h = 0; h < partitions_.size() && !cancelled; ++h) {
     const std::uint64_t size = samples_of(h, {compute.begin, compute.count}, compute.batch);
     if (size == 0) continue;
-    gradients_[h] = pool_.take(floats_of_all * sizeof(float));
+    gradients_[h] = processing::take(processor_, floats_of_all * sizeof(float), pool_);
     std::vector<std::span<float>> gradient;
     for (const protocol::Shard& shard : shards_) {
       gradient.push_back(floats(gradients_[h]).subspan(shard.begin, shard.count));
@@ -123,11 +123,25 @@ std::vector<std::span<const float>> Partitions::of_shard(std::size_t shard) cons
   return parts;
 }
 
+void Partitions::sum_into(std::size_t shard, std::span<float> sum) const {
+  optim::Mean mean(sum.size(), 1);
+  const std::vector<std::span<const float>> gradients = of_shard(shard);
+  for (std::size_t h = 0; h < gradients.size(); ++h) {
+    if (!gradients[h].empty()) mean.add(gradients[h], static_cast<float>(weights_[h]));
+  }
+  optim::store(processor_, mean, sum);
+}
+
+Error overflow_in_code_word() {
+  return {
+      Code::InvalidArgument,
+      "this worker's gradients are finite, but their code word is not, and would corrupt the sum",
+      "if training has diverged, lower optimizer.lr"};
+}
+
 Status check_encoded(std::span<const float> payload) {
   if (is_finite(payload)) return {};
-  return invalid(
-      "this worker's gradients are finite, but their code word is not, and would corrupt the sum",
-      "if training has diverged, lower optimizer.lr");
+  return fail(overflow_in_code_word());
 }
 
 }  // namespace paceline::parameter_server::coded

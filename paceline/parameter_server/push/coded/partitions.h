@@ -19,7 +19,9 @@ namespace paceline::parameter_server::coded {
 // data. It then has `batch` samples on average.
 class Partitions {
  public:
-  Partitions(const EncoderOptions& options, const coding::GradientCode& code);
+  // The processor holds the gradients, and outlives this object.
+  Partitions(const EncoderOptions& options, const coding::GradientCode& code,
+             processing::Processor& processor = processing::serial_processor());
 
   // Counts this worker's partitions that have samples. Any thread may call it.
   std::uint32_t with_samples(std::uint64_t count, std::uint64_t batch) const;
@@ -33,6 +35,8 @@ class Partitions {
   // Returns the code's weights, each times its partition's share of a full partition.
   std::span<const double> weights() const { return weights_; }
   std::uint32_t components() const { return components_; }
+  // Writes one shard of the gradients' weighted sum. The code has one component.
+  void sum_into(std::size_t shard, std::span<float> sum) const;
   // Frees the gradients.
   void forget() { gradients_.clear(); }
 
@@ -43,6 +47,7 @@ class Partitions {
   void fold_into(std::size_t held);
 
   BufferPool& pool_;
+  processing::Processor& processor_;
   std::vector<protocol::Shard> shards_;
   std::uint32_t components_;
   std::vector<std::uint32_t> partitions_;  // This worker's partitions, in ascending order.
@@ -55,6 +60,7 @@ class Partitions {
 };
 
 // Finite gradients may still overflow when they are weighted and added up.
+Error overflow_in_code_word();
 Status check_encoded(std::span<const float> payload);
 
 }  // namespace paceline::parameter_server::coded

@@ -7,7 +7,7 @@ import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 from torch.utils.dlpack import to_dlpack
 
-from paceline._worker import HostTensors
+from paceline._worker import TensorList
 from paceline.errors import InvalidArgument
 
 TYPES = [torch.float32, torch.float64, torch.bfloat16, torch.float16]
@@ -20,7 +20,7 @@ def some_tensors(seed):
 
 
 def views_of(tensors):
-    return HostTensors(tensors, [0, *itertools.accumulate(tensor.numel() for tensor in tensors)])
+    return TensorList(tensors, [0, *itertools.accumulate(tensor.numel() for tensor in tensors)])
 
 
 def parts_of(vector, cut):
@@ -55,7 +55,7 @@ def test_a_checksum_shows_changes_that_would_cancel_in_a_sum(dtype, edit):
 
 def test_none_is_zeros_and_other_tensors_are_left_to_the_caller():
     others = [torch.ones(2, 2).t(), torch.ones(4).to_sparse(), torch.ones(4, device="meta"), torch.ones(4).int()]
-    views = HostTensors([*others, None, torch.nn.Parameter(torch.full((4,), 2.0))], range(0, 28, 4))
+    views = TensorList([*others, None, torch.nn.Parameter(torch.full((4,), 2.0))], range(0, 28, 4))
     vector = torch.full((24,), 7.0)
     views.gather([to_dlpack(vector)])
     assert views.others == [0, 1, 2, 3]
@@ -73,7 +73,7 @@ def test_the_memory_outlives_an_assignment_to_data():
 
 def test_a_tensor_that_has_grown_is_refused():
     with pytest.raises(InvalidArgument, match="size from 4 to 6"):
-        HostTensors([torch.ones(6), torch.ones(4)], [0, 4, 8])
+        TensorList([torch.ones(6), torch.ones(4)], [0, 4, 8])
 
 
 def test_a_vector_that_is_too_short_is_refused():

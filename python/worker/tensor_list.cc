@@ -1,7 +1,7 @@
-#include "python/worker/host_tensors.h"
+#include "python/worker/tensor_list.h"
 
 #include "paceline/base/text.h"
-#include "paceline/runtime/threaded_processor.h"
+#include "paceline/runtime/live_processor.h"
 
 namespace paceline::python {
 namespace {
@@ -19,19 +19,29 @@ std::optional<Element> element_of(nb::dlpack::dtype type) {
   return std::nullopt;
 }
 
-// A tensor subclass without memory of its own has no data.
-std::optional<processing::TensorView> view_of(const DlTensor& tensor, std::size_t offset) {
+struct Described {
+  processing::TensorView view;
+  bool is_contiguous = true;
+  bool is_on_gpu = false;
+};
+
+// Returns null if no kernel can reach the tensor's values. A tensor subclass without memory of its
+// own has no data.
+std::optional<Described> describe(const DlTensor& tensor, std::size_t offset) {
   const std::optional<Element> element = element_of(tensor.dtype);
-  if (!element || tensor.device.device_type != nb::device::cpu::value || tensor.data == nullptr)
+  if (!element || tensor.data == nullptr) return std::nullopt;
+  Described found{{static_cast<std::byte*>(tensor.data) + tensor.byte_offset, *element, offset}};
+  found.is_on_gpu = tensor.device.device_type != nb::device::cpu::value;
+  if (found.is_on_gpu && !runtime::live_processor().is_on_device(found.view.values))
     return std::nullopt;
   std::int64_t count = 1;
   for (int axis = tensor.ndim - 1; axis >= 0; --axis) {
     if (tensor.strides != nullptr && tensor.shape[axis] > 1 && tensor.strides[axis] != count)
-      return std::nullopt;
+      found.is_contiguous = false;
     count *= tensor.shape[axis];
   }
-  return processing::TensorView{static_cast<std::byte*>(tensor.data) + tensor.byte_offset, *element,
-                                offset, static_cast<std::size_t>(count)};
+  found.view.count = static_cast<std::size_t>(count);
+  return found;
 }
 
 // Returns an invalid object if PyTorch cannot export the tensor.
@@ -40,7 +50,7 @@ nb::object capsule_of(nb::handle tensor) {
       nb::object(nb::module_::import_("torch.utils.dlpack").attr("to_dlpack")).release();
   static const nb::handle is_cpu =  // NOLINT(readability-identifier-naming)
       PyUnicode_InternFromString("is_cpu");
-  if (!tensor.attr(is_cpu).is(Py_True)) return {};
+  if (runtime::live_processor().gpu() == nullptr && !tensor.attr(is_cpu).is(Py_True)) return {};
   try {
     return to_dlpack(tensor);
   } catch (const nb::python_error& error) {
@@ -61,8 +71,14 @@ using Pass = std::vector<kernels::Digest> (*)(processing::Processor&,
                                               std::span<const processing::TensorView>,
                                               processing::FlatVector, float);
 
+std::vector<kernels::Digest> gather(processing::Processor& processor,
+                                    std::span<const processing::TensorView> tensors,
+                                    processing::FlatVector flat, float factor) {
+  return processing::gather(processor, tensors, flat, factor);
+}
+
 template <Pass RunPass>
-std::vector<kernels::Word> run_pass(const HostTensors& self, const std::vector<Floats>& vectors,
+std::vector<kernels::Word> run_pass(const TensorList& self, const std::vector<Floats>& vectors,
                                     float factor) {
   std::vector<std::span<float>> flat;
   flat.reserve(vectors.size());
@@ -74,8 +90,8 @@ std::vector<kernels::Word> run_pass(const HostTensors& self, const std::vector<F
 
 }  // namespace
 
-HostTensors::HostTensors(const nb::list& tensors, const nb::sequence& offsets,
-                         const std::vector<std::size_t>& indices) {
+TensorList::TensorList(const nb::list& tensors, const nb::sequence& offsets,
+                       const std::vector<std::size_t>& indices) {
   static const nb::handle untyped_storage =  // NOLINT(readability-identifier-naming)
       PyUnicode_InternFromString("untyped_storage");
   const std::size_t offset_count = nb::len(offsets);
@@ -91,15 +107,20 @@ HostTensors::HostTensors(const nb::list& tensors, const nb::sequence& offsets,
     const nb::object capsule = capsule_of(tensor);
     const void* const exported =
         capsule.is_valid() ? nb::borrow<nb::capsule>(capsule).data("dltensor") : nullptr;
-    const auto view = exported != nullptr ? view_of(*static_cast<const DlTensor*>(exported), offset)
-                                          : std::nullopt;
-    views_.push_back(view.value_or(processing::TensorView{}));
-    if (!view) {
+    const auto found = exported != nullptr
+                           ? describe(*static_cast<const DlTensor*>(exported), offset)
+                           : std::nullopt;
+    if (!found || !found->is_contiguous) {
+      views_.emplace_back();
       others_.push_back(position);
+      if (found && found->is_on_gpu) strided_on_gpu_.push_back(position);
       continue;
     }
+    views_.push_back(found->view);
+    if (found->is_on_gpu && !first_on_gpu_) first_on_gpu_ = position;
     storages_.push_back(tensor.attr(untyped_storage)());
-    if (index + 1 < offset_count) check_size(*view, nb::cast<std::size_t>(offsets[index + 1]));
+    if (index + 1 < offset_count)
+      check_size(found->view, nb::cast<std::size_t>(offsets[index + 1]));
   }
 }
 
@@ -110,26 +131,31 @@ std::vector<kernels::Word> checksums_in(std::span<const kernels::Digest> digests
   return sums;
 }
 
-void bind_host_tensors(nb::module_& module) {
-  nb::class_<HostTensors>(module, "HostTensors",
-                          "Views of tensors in the host's memory. Each method passes over them "
-                          "once, skips `others`, and returns the checksum of each tensor's bits.")
+void bind_tensor_list(nb::module_& module) {
+  nb::class_<TensorList>(
+      module, "TensorList",
+      "Views of tensors on the host or on the worker's GPU. Each method passes over them "
+      "once, skips `others`, and returns the checksum of each tensor's bits.")
       .def(nb::init<const nb::list&, const nb::sequence&, const std::vector<std::size_t>&>(),
            "tensors"_a, "offsets"_a, "indices"_a = std::vector<std::size_t>(),
            "A tensor with index i begins at `offsets[i]` of a flat vector. None stands for zeros "
            "up to the next offset. Without `indices`, each tensor's index is its position.")
-      .def_prop_ro("others", &HostTensors::others,
-                   "Positions of the tensors that are on a device, sparse or strided.")
-      .def("gather", run_pass<processing::gather>, "vectors"_a, "factor"_a = 1.0,
+      .def_prop_ro("others", &TensorList::others,
+                   "Positions of the tensors that are on another device, sparse or strided.")
+      .def_prop_ro("strided_on_gpu", &TensorList::strided_on_gpu)
+      .def_prop_ro("first_on_gpu", &TensorList::first_on_gpu)
+      .def("gather", run_pass<gather>, "vectors"_a, "factor"_a = 1.0,
            "Writes the tensors times `factor` to the flat vector, which has these parts.")
       .def("scatter", run_pass<processing::scatter>, "vectors"_a, "factor"_a = 1.0,
            "Writes the flat vector times `factor` to the tensors. Their version counters stay.")
       .def(
           "checksums",
-          [](const HostTensors& self) {
-            return checksums_in(processing::checksums(runtime::live_processor(), self.views()));
+          [](const TensorList& self, float unscaling) {
+            return checksums_in(
+                processing::checksums(runtime::live_processor(), self.views(), unscaling));
           },
-          kNoGil);
+          "unscaling"_a = 1.0, kNoGil,
+          "Returns the checksums that the tensors would have after a multiplication.");
 }
 
 }  // namespace paceline::python

@@ -1,0 +1,101 @@
+#include "paceline/cuda/context.h"
+
+#include <array>
+
+#include "paceline/base/hash.h"
+
+namespace paceline::cuda {
+namespace {
+
+// Returns null for an address of the host.
+Result<std::optional<int>> ordinal_at(const Driver& driver, const void* address) {
+  constexpr std::array kAsked{kPointerMemoryType, kPointerDeviceOrdinal};
+  unsigned type = 0;
+  int ordinal = 0;
+  std::array<void*, 2> answers{&type, &ordinal};
+  return driver.pointer_attributes(kAsked.size(), kAsked.data(), answers.data(), address).map([&] {
+    return type == kDeviceMemory ? std::optional(ordinal) : std::nullopt;
+  });
+}
+
+Result<Properties> properties_of(const Driver& driver, int device) {
+  std::array<char, 256> name{};
+  Uuid uuid{};
+  int major = 0;
+  int minor = 0;
+  int multiprocessors = 0;
+  int version = 0;
+  for (const Status& asked :
+       {driver.device_name(name.data(), name.size() - 1, device), driver.device_uuid(&uuid, device),
+        driver.device_attribute(&major, kCapabilityMajor, device),
+        driver.device_attribute(&minor, kCapabilityMinor, device),
+        driver.device_attribute(&multiprocessors, kMultiprocessorCount, device),
+        driver.version(&version)}) {
+    if (!asked) return fail(asked.error());
+  }
+  return Properties{name.data(), to_hex(uuid), 10 * major + minor, multiprocessors, version / 1000};
+}
+
+Result<int> choose_ordinal(const Driver& driver, const GpuChoice& choice) {
+  if (choice.address != nullptr) {
+    const auto ordinal = ordinal_at(driver, choice.address);
+    if (!ordinal) return fail(ordinal.error());
+    if (*ordinal) return **ordinal;
+    return fail(Code::NotFound, "the model's device is no CUDA GPU");
+  }
+  int count = 0;
+  if (const Status counted = driver.device_count(&count); !counted) return fail(counted.error());
+  for (int ordinal = 0; ordinal < count; ++ordinal) {
+    int device = 0;
+    const auto found =
+        driver.get_device(&device, ordinal).and_then([&] { return properties_of(driver, device); });
+    if (!found) return fail(found.error());
+    if (choice.uuid.empty() || choice.uuid == found->uuid) return ordinal;
+  }
+  return fail(Code::NotFound, "the GPU is not visible to this process");
+}
+
+}  // namespace
+
+Result<std::shared_ptr<const Context>> Context::open(const GpuChoice& choice) {
+  const auto driver = Driver::load();
+  if (!driver) return fail(driver.error());
+  const auto ordinal = choose_ordinal(*driver, choice);
+  if (!ordinal) return fail(ordinal.error());
+  Context context(*driver, *ordinal);
+  int device = 0;
+  const auto properties =
+      driver->get_device(&device, *ordinal)
+          .and_then([&] { return driver->retain_context(&context.handle_, device); })
+          .and_then([&] { return properties_of(*driver, device); });
+  if (!properties) return fail(properties.error());
+  context.properties_ = *properties;
+  return std::make_shared<const Context>(std::move(context));
+}
+
+Result<bool> Context::holds(const void* address) const {
+  return ordinal_at(driver_, address).map([&](std::optional<int> at) { return at == ordinal_; });
+}
+
+Result<MemoryInfo> Context::memory() const {
+  MemoryInfo info;
+  return within([&] { return driver_.memory_info(&info.free, &info.total); }).map([&] {
+    return info;
+  });
+}
+
+// In the default mode, an allocation would break a CUDA graph that the script is capturing.
+Status Context::within(const std::function<Status()>& work) const {
+  if (Status pushed = driver_.push_context(handle_); !pushed) return pushed;
+  int mode = kRelaxedCapture;
+  const Status done = driver_.exchange_capture_mode(&mode).and_then([&] {
+    const Status worked = work();
+    const Status restored = driver_.exchange_capture_mode(&mode);
+    return worked ? restored : worked;
+  });
+  Handle popped = nullptr;
+  const Status left = driver_.pop_context(&popped);
+  return done ? left : done;
+}
+
+}  // namespace paceline::cuda

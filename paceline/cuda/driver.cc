@@ -1,0 +1,24 @@
+#include "paceline/cuda/driver.h"
+
+namespace paceline::cuda {
+namespace {
+
+Error describe_driver_error(const os::Library& library, int error) {
+  const auto look_up =
+      reinterpret_cast<int (*)(int, const char**)>(library.find("cuGetErrorString"));
+  const char* text = nullptr;
+  const bool is_known = look_up != nullptr && look_up(error, &text) == 0;
+  return {error == kOutOfMemory ? Code::Refused : Code::Unavailable,
+          cat("CUDA error: ", is_known ? std::string(text) : cat("number ", error))};
+}
+
+}  // namespace
+
+Result<Driver> Driver::load() {
+  const auto library = os::Library::load("libcuda.so.1");
+  if (!library) return fail(Code::NotFound, "this machine has no CUDA driver");
+  const Driver driver{{*library, describe_driver_error}};
+  return driver.init(0).map([&] { return driver; });
+}
+
+}  // namespace paceline::cuda

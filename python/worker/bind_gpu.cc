@@ -1,0 +1,43 @@
+// The live processor's GPU. A worker opens it by itself, when it joins a run.
+
+#include "paceline/core/server_placement.h"
+#include "paceline/runtime/kernel_check.h"
+#include "paceline/runtime/worker_gpu.h"
+#include "python/worker/module.h"
+
+namespace paceline::python {
+namespace {
+
+Result<std::string> attach_gpu(std::uintptr_t address, std::vector<std::string> nvrtc_folders) {
+  runtime::LiveProcessor& processor = runtime::live_processor();
+  if (processor.gpu() == nullptr) {
+    // NOLINTNEXTLINE(performance-no-int-to-ptr): only the driver uses it.
+    const cuda::GpuChoice choice{reinterpret_cast<const void*>(address)};
+    auto gpu = runtime::open_checked_gpu(choice, std::move(nvrtc_folders));
+    if (!gpu) return fail(gpu.error());
+    processor.attach(std::move(*gpu));
+  }
+  return processor.gpu()->context().properties().name;
+}
+
+}  // namespace
+
+void bind_gpu(nb::module_& module) {
+  module.attr("MIN_GPU_WEIGHTS") = core::kMinGpuWeights;
+  module.def(
+      "open_gpu",
+      [](std::uintptr_t address, const std::vector<std::string>& nvrtc_folders) {
+        return *without_gil([&] { return attach_gpu(address, nvrtc_folders); });
+      },
+      "address"_a, "nvrtc_folders"_a,
+      "Opens the GPU with this address outside a run, and returns its name. Raises "
+      "InvalidArgument unless its kernels give the CPU's bits.");
+  module.def(
+      "share_gpu",
+      [](std::uint64_t peak, std::uint64_t held) {
+        runtime::share_model_gpu({{peak, held}});
+      },
+      "peak"_a, "held"_a, kNoGil, "See `share_model_gpu` in paceline/runtime/worker_gpu.h.");
+}
+
+}  // namespace paceline::python
