@@ -1,4 +1,5 @@
 add_subdirectory(sim)
+add_subdirectory(cuda)
 
 # The Python tests of this folder call these programs. pytest runs those tests, and ctest runs the C++ tests.
 
@@ -27,7 +28,7 @@ if(PACELINE_TORCH)
 endif()
 
 add_custom_target(test_programs)
-add_dependencies(test_programs ${helpers})
+add_dependencies(test_programs ${helpers} stand_in_nvrtc)
 foreach(name ${helpers})
   target_compile_options(${name} PRIVATE ${unoptimised})
 endforeach()

@@ -37,9 +37,12 @@ void report(const char* kind, std::size_t bytes, bool blocks, OpenCopy* copy = n
 }
 
 struct Memory final : c10::Allocator {
+  void* (*take)(std::size_t) = &c10::alloc_cpu;
+  void (*free)(void*) = &c10::free_cpu;
+
   c10::DataPtr allocate(std::size_t bytes) override {
-    void* const data = c10::alloc_cpu(bytes);
-    return {data, data, &c10::free_cpu, {kType, 0}};
+    void* const data = take(bytes);
+    return {data, data, free, {kType, 0}};
   }
   void copy_data(void* to, const void* from, std::size_t bytes) const override {
     std::memcpy(to, from, bytes);
@@ -191,6 +194,11 @@ extern "C" bool sim_device_finish(OpenCopy* open) {
   void* const host = copy->host.data_ptr();
   if (copy->is_download) std::memcpy(host, copy->values.data_ptr(), copy->host.nbytes());
   return std::memcmp(host, copy->values.data_ptr(), copy->host.nbytes()) == 0;
+}
+
+extern "C" void sim_device_use_memory(void* (*take)(std::size_t), void (*free)(void*)) {
+  memory.take = take;
+  memory.free = free;
 }
 
 extern "C" void sim_device_start(Listener on_transfer) {

@@ -128,6 +128,8 @@ globals().update(
     device_count=lambda: 1,
     current_device=lambda: 0,
     mem_get_info=lambda _device=None: (free_bytes, 1 << 34),
+    memory_reserved=lambda _device=None: 1 << 20,
+    max_memory_reserved=lambda _device=None: 1 << 20,
     get_amp_supported_dtype=lambda: [torch.float16, torch.bfloat16],
     manual_seed_all=lambda _seed: None,
     get_rng_state=lambda _device=None: torch.get_rng_state(),
@@ -138,4 +140,7 @@ globals().update(
 torch.accelerator.empty_cache = lambda: None  # Accelerate calls it, and this allocator has no cache.
 torch.utils.rename_privateuse1_backend("sim")
 torch._register_device_module("sim", sys.modules[__name__])
+if _folder := os.environ.get("CUDA_STAND_IN"):  # The tensors then lie on the GPU of tests/cuda.
+    _driver = ctypes.CDLL(f"{_folder}/libcuda.so.1")
+    _library.sim_device_use_memory(_driver.stand_in_allocate_tensor, _driver.stand_in_free_tensor)
 _library.sim_device_start(_on_transfer)
