@@ -1,6 +1,8 @@
 # Each command first installs the packages that it needs, and no others.
 .DEFAULT_GOAL := help
 JOBS ?= $(shell nproc)
+# The targets for a GPU use the Python and the Paceline that the caller has installed, and not those of .venv.
+CALLERS_PYTHON := PATH="$(PATH)" python3
 # On Ubuntu 22.04, tools/setup puts a newer CMake and compiler there.
 export PATH := $(CURDIR)/.venv/bin:$(PATH)
 # With its default shell, make 4.3 would look for simple commands in the old PATH.
@@ -27,6 +29,7 @@ help:
 	@echo "make test       run unit tests, simulated faults, Python tests and live tests: about 15 minutes after the demo"
 	@echo "make test-cpp   run only the C++ tests of make test, without installing PyTorch"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
+	@echo "make test-gpu   test the installed Paceline on a GPU; builds and installs nothing; ARGS goes to pytest"
 	@echo "make lint       check formatting, types and module dependencies"
 	@echo "make format     format the C++ sources"
 	@echo "make tidy       run clang-tidy on the C++ files that came after the first release"
@@ -109,6 +112,9 @@ test-full: test
 	@$(PYTEST) -m "$(MARKERS)" --ignore tests/differential
 	@.venv/bin/python -m pytest -q tests/differential
 
+test-gpu:
+	@$(CALLERS_PYTHON) tests/gpu $(ARGS)
+
 lint:
 	@tools/setup lint
 	@tools/lint
@@ -126,4 +132,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo install reproduce bench pictures docs build wheel dist test test-cpp test-full lint format tidy fuzz
+.PHONY: help demo install reproduce bench pictures docs build wheel dist test test-cpp test-full test-gpu lint format tidy fuzz
