@@ -22,6 +22,7 @@ help:
 	@echo "make build      build all programs and libraries with optimisation: build/release/bin/paceline"
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
 	@echo "make bench      benchmark Paceline against DDP and one machine, with the README's chart; needs root; ARGS=--help lists the options"
+	@echo "                ARGS=--gpu times the installed Paceline on a GPU instead; it builds and installs nothing"
 	@echo "make wheel      build a wheel in dist/, to install with pip on other machines"
 	@echo "make dist       build and check the source package and the portable wheel of a release; needs micromamba; ARCH=aarch64 for ARM"
 	@echo "make docs       build the documentation site in build/docs"
@@ -58,9 +59,14 @@ reproduce: build
 	@tools/setup reproduce
 	@.venv/bin/python bench/reproduce --jobs $(JOBS) $(if $(DATA),--data "$(DATA)") $(if $(EPOCHS),--epochs $(EPOCHS))
 
+ifeq ($(filter --gpu,$(ARGS)),)
 bench: build
 	@tools/setup bench
 	@.venv/bin/python bench/fleet $(ARGS)
+else
+bench:
+	@$(CALLERS_PYTHON) bench/gpu $(filter-out --gpu,$(ARGS))
+endif
 
 pictures: build
 	@tools/setup pictures
