@@ -15,6 +15,8 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import paceline
 
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
+
 
 def read(folder, name, header):
     """Returns the bytes of one dataset file, without its header."""
@@ -32,7 +34,7 @@ def accuracy(model, data):
     model.eval()
     with torch.no_grad():
         inputs, labels = data.tensors
-        return (model(inputs).argmax(1) == labels).float().mean().item()
+        return (model(inputs.to(DEVICE)).argmax(1).cpu() == labels).float().mean().item()
 
 
 def main():
@@ -49,12 +51,12 @@ def main():
     torch.set_num_threads(1)
     train, test = load(args.data, "train"), load(args.data, "t10k")
     loader = DataLoader(train, batch_size=args.batch_size, shuffle=True)
-    model = nn.Sequential(nn.Linear(784, 256), nn.ReLU(), nn.Linear(256, 10))
+    model = nn.Sequential(nn.Linear(784, 256), nn.ReLU(), nn.Linear(256, 10)).to(DEVICE)
     optimizer = torch.optim.SGD(model.parameters(), lr=args.lr, momentum=0.9)
     scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * len(loader))
     begin = 0
     if args.resume:
-        checkpoint = torch.load(args.resume)
+        checkpoint = torch.load(args.resume, map_location=DEVICE)
         begin = checkpoint["epoch"]
         model.load_state_dict(checkpoint["model"])
         optimizer.load_state_dict(checkpoint["optimizer"])
@@ -69,7 +71,7 @@ def main():
         model.train()
         for inputs, labels in loader:
             optimizer.zero_grad()
-            loss = nn.functional.cross_entropy(model(inputs), labels)
+            loss = nn.functional.cross_entropy(model(inputs.to(DEVICE)), labels.to(DEVICE))
             loss.backward()
             optimizer.step()
             scheduler.step()

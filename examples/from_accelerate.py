@@ -15,6 +15,7 @@ from torch.utils.data import DataLoader
 import paceline
 
 WORDS = 200
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 
 
 def sentences(count):
@@ -23,7 +24,8 @@ def sentences(count):
     places = torch.stack([torch.randperm(16)[:2] for _ in range(count)])
     rows = torch.arange(count)
     words[rows, places[:, 0]], words[rows, places[:, 1]] = 0, 1
-    return [{"input_ids": w, "labels": label} for w, label in zip(words, (places[:, 0] > places[:, 1]).long())]
+    labels = (places[:, 0] > places[:, 1]).long()
+    return [{"input_ids": w, "labels": label} for w, label in zip(words.to(DEVICE), labels.to(DEVICE))]
 
 
 def main():
@@ -36,7 +38,7 @@ def main():
     config = transformers.DistilBertConfig(
         vocab_size=WORDS, max_position_embeddings=16, dim=64, hidden_dim=128, n_layers=2, n_heads=2, num_labels=2
     )
-    model = transformers.DistilBertForSequenceClassification(config)
+    model = transformers.DistilBertForSequenceClassification(config).to(DEVICE)
     optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
     train = DataLoader(sentences(args.samples), batch_size=32, shuffle=True)
     test = DataLoader(sentences(1024), batch_size=256)

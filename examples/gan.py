@@ -13,6 +13,8 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import paceline
 
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
+
 
 def network(inputs, outputs):
     return nn.Sequential(nn.Linear(inputs, 64), nn.ReLU(), nn.Linear(64, 64), nn.ReLU(), nn.Linear(64, outputs))
@@ -26,7 +28,7 @@ def main():
     torch.manual_seed(1)
     angles = 2 * math.pi * torch.rand(6400)
     loader = DataLoader(TensorDataset(torch.stack([angles.cos(), angles.sin()], 1)), batch_size=64, shuffle=True)
-    generator, critic = network(8, 2), network(2, 1)
+    generator, critic = network(8, 2).to(DEVICE), network(2, 1).to(DEVICE)
     of_generator = torch.optim.Adam(generator.parameters(), lr=1e-3, betas=(0.5, 0.999))
     of_critic = torch.optim.Adam(critic.parameters(), lr=1e-3, betas=(0.5, 0.999))
 
@@ -34,9 +36,10 @@ def main():
 
     judge = nn.functional.binary_cross_entropy_with_logits
     for epoch in range(args.epochs):
-        for (real,) in loader:
-            drawn = generator(torch.randn(len(real), 8))
-            yes, no = torch.ones(len(real), 1), torch.zeros(len(real), 1)
+        for (points,) in loader:
+            real = points.to(DEVICE)
+            drawn = generator(torch.randn(len(real), 8, device=DEVICE))
+            yes, no = real.new_ones(len(real), 1), real.new_zeros(len(real), 1)
             of_critic.zero_grad()
             critic_loss = judge(critic(real), yes) + judge(critic(drawn.detach()), no)
             critic_loss.backward()
@@ -47,7 +50,7 @@ def main():
             of_generator.step()
             paceline.log({"loss": loss, "critic_loss": critic_loss})
         with torch.no_grad():
-            radius = generator(torch.randn(1000, 8)).norm(dim=1)
+            radius = generator(torch.randn(1000, 8, device=DEVICE)).norm(dim=1)
         print(f"epoch {epoch + 1}: points at {radius.mean():.2f} from the centre, +- {radius.std():.2f}", flush=True)
     paceline.save(generator.state_dict(), "gan.pt")
 

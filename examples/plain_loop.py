@@ -17,6 +17,7 @@ def read(name, header_bytes):
         return torch.frombuffer(bytearray(file.read()), dtype=torch.uint8, offset=header_bytes)
 
 
+device = "cuda" if torch.cuda.is_available() else "cpu"
 torch.manual_seed(0)
 data = TensorDataset(read("train-images-idx3", 16).view(-1, 1, 28, 28), read("train-labels-idx1", 8).long())
 loader = DataLoader(data, batch_size=400, shuffle=True)
@@ -27,13 +28,13 @@ model = nn.Sequential(
     nn.ReLU(),
     nn.Flatten(),
     nn.Linear(64 * 8 * 8, 10),
-)
+).to(device)
 optimizer = torch.optim.Adam(model.parameters(), lr=0.003)
 
 model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 
 for images, labels in loader:
     optimizer.zero_grad()
-    loss = nn.functional.cross_entropy(model(images / 255), labels)
+    loss = nn.functional.cross_entropy(model(images.to(device) / 255), labels.to(device))
     loss.backward()
     optimizer.step()

@@ -33,18 +33,19 @@ def load_site(name):
     return TensorDataset(images[is_own], labels[is_own])
 
 
+device = "cuda" if torch.cuda.is_available() else "cpu"
 torch.manual_seed(0)
 train_set = paceline.partitioned({name: load_site(name) for name in sys.argv[1:]})
 loader = DataLoader(train_set, batch_size=200, shuffle=True)
-model = nn.Sequential(nn.Linear(784, 128), nn.ReLU(), nn.Linear(128, 10))
+model = nn.Sequential(nn.Linear(784, 128), nn.ReLU(), nn.Linear(128, 10)).to(device)
 optimizer = torch.optim.Adam(model.parameters(), lr=0.003)
 model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 
 for images, labels in loader:
     optimizer.zero_grad()
-    nn.functional.cross_entropy(model(images), labels).backward()
+    nn.functional.cross_entropy(model(images.to(device)), labels.to(device)).backward()
     optimizer.step()
 
 if paceline.is_main():
     images, labels = load("t10k")
-    print(f"test accuracy {(model(images).argmax(1) == labels).float().mean():.1%}")
+    print(f"test accuracy {(model(images.to(device)).argmax(1).cpu() == labels).float().mean():.1%}")

@@ -17,6 +17,7 @@ from torch.utils.data import DataLoader, TensorDataset
 import paceline
 
 WIDTH = 16
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 
 
 class Recommender(nn.Module):
@@ -31,7 +32,7 @@ class Recommender(nn.Module):
         self.mean_rating = mean_rating
 
     def forward(self, users, items):
-        user, item = self.users(users), self.items(items)
+        user, item = self.users(users.to(DEVICE)), self.items(items.to(DEVICE))
         return self.mean_rating + (user * item).sum(1) + self.head(torch.cat([user, item], 1)).squeeze(1)
 
 
@@ -59,7 +60,7 @@ def main():
     users, items, ratings = read_ratings(args.file) if args.file else make_ratings()
     held_out, train = torch.randperm(len(ratings)).tensor_split([len(ratings) // 10])
     loader = DataLoader(TensorDataset(users[train], items[train], ratings[train]), batch_size=500, shuffle=True)
-    model = Recommender(int(users.max()) + 1, int(items.max()) + 1, ratings[train].mean().item())
+    model = Recommender(int(users.max()) + 1, int(items.max()) + 1, ratings[train].mean().item()).to(DEVICE)
     of_tables = torch.optim.SparseAdam([model.users.weight, model.items.weight], lr=0.005)
     of_head = torch.optim.Adam(model.head.parameters(), lr=0.003)
 
@@ -68,14 +69,14 @@ def main():
     for epoch in paceline.epochs(args.epochs):
         for user, item, rating in loader:
             model.zero_grad()
-            loss = nn.functional.mse_loss(model(user, item), rating)
+            loss = nn.functional.mse_loss(model(user, item), rating.to(DEVICE))
             loss.backward()
             of_tables.step()
             of_head.step()
             paceline.log({"loss": loss})
         if paceline.is_main():
             with torch.no_grad():
-                rmse = nn.functional.mse_loss(model(users[held_out], items[held_out]), ratings[held_out]).sqrt()
+                rmse = nn.functional.mse_loss(model(users[held_out], items[held_out]).cpu(), ratings[held_out]).sqrt()
             print(f"epoch {epoch + 1}: held-out RMSE {rmse:.4f}", flush=True)
     paceline.save(model.state_dict(), "recommender.pt")
 

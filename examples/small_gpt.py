@@ -17,6 +17,7 @@ from torch import nn
 import paceline
 
 BLOCK, WIDTH = 64, 64
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 
 
 class GPT(nn.Module):
@@ -28,8 +29,9 @@ class GPT(nn.Module):
         self.head = nn.Linear(WIDTH, 128)
 
     def forward(self, x):
-        mask = nn.Transformer.generate_square_subsequent_mask(x.shape[1])
-        return self.head(self.layers(self.letters(x) + self.places(torch.arange(x.shape[1])), mask, is_causal=True))
+        mask = nn.Transformer.generate_square_subsequent_mask(x.shape[1], x.device)
+        places = self.places(torch.arange(x.shape[1], device=x.device))
+        return self.head(self.layers(self.letters(x) + places, mask, is_causal=True))
 
 
 def main():
@@ -41,7 +43,7 @@ def main():
     torch.manual_seed(1)
     files = sorted(pathlib.Path(random.__file__).parent.glob("*.py"))
     text = torch.tensor([min(ord(letter), 127) for file in files[:60] for letter in file.read_text(errors="ignore")])
-    model = GPT()
+    model = GPT().to(DEVICE)
     optimizer = torch.optim.AdamW(model.parameters(), lr=args.lr)
 
     model, optimizer = paceline.prepare(model, optimizer, depends_on_iteration_count=False)
@@ -51,7 +53,7 @@ def main():
         step = paceline.steps()
         for group in optimizer.param_groups:
             group["lr"] = args.lr * min(1, (step + 1) / 20) * 0.5 * (1 + math.cos(math.pi * step / args.steps))
-        block = torch.stack([text[i : i + BLOCK + 1] for i in at])
+        block = torch.stack([text[i : i + BLOCK + 1] for i in at]).to(DEVICE)
         loss = nn.functional.cross_entropy(model(block[:, :-1]).flatten(0, 1), block[:, 1:].flatten())
         optimizer.zero_grad()
         loss.backward()
