@@ -59,7 +59,7 @@ struct GradientResult {
 // Says where a model lies.
 struct ModelDevice {
   const void* address = nullptr;  // Of some weights on an accelerator. Null for the CPU.
-  std::vector<std::string> nvrtc_folders = {};  // Folders with the CUDA libraries of its framework.
+  std::string torch_folder = {};  // Folder of PyTorch's libraries, near which NVRTC lies.
 };
 
 // A source is a model with its data: it turns parameters into a gradient. ModelTrainer makes a

@@ -48,11 +48,21 @@ void load_builtins(const std::filesystem::path& folder, int major) {
   }
 }
 
-Result<Nvrtc> load_nvrtc(int driver_major, std::vector<std::string> folders) {
-  folders.insert(folders.begin(), "");
+// The empty folder stands for the system's search path. pip puts NVIDIA's packages beside torch/.
+std::vector<std::filesystem::path> nvrtc_folders(const std::filesystem::path& torch_folder) {
+  if (torch_folder.empty()) return {""};
+  std::vector<std::filesystem::path> folders{"", torch_folder};
+  std::error_code error;
+  for (const auto& package :
+       std::filesystem::directory_iterator(torch_folder / "../../nvidia", error))
+    folders.push_back(package.path() / "lib");
+  return folders;
+}
+
+Result<Nvrtc> load_nvrtc(int driver_major, const std::vector<std::filesystem::path>& folders) {
   for (int major = driver_major; major >= kOldestCuda; --major) {
-    for (const std::string& folder : folders) load_builtins(folder, major);
-    for (const std::filesystem::path folder : folders) {
+    for (const std::filesystem::path& folder : folders) load_builtins(folder, major);
+    for (const std::filesystem::path& folder : folders) {
       if (const auto library = os::Library::load(folder / cat("libnvrtc.so.", major)))
         return Nvrtc{{*library, describe_nvrtc_error}};
     }
@@ -163,7 +173,7 @@ class Compiler {
 
 Result<std::vector<CompiledKernel>> compile_kernels(const Properties& gpu,
                                                     const CompilerOptions& options) {
-  const auto nvrtc = load_nvrtc(gpu.driver_major, options.nvrtc_folders);
+  const auto nvrtc = load_nvrtc(gpu.driver_major, nvrtc_folders(options.torch_folder));
   if (!nvrtc) return fail(nvrtc.error());
   const Compiler compiler(*nvrtc, gpu.architecture, options.cache);
   std::vector<CompiledKernel> kernels;

@@ -18,8 +18,8 @@ struct Header {
 std::vector<Header> kernel_headers();
 
 struct CompilerOptions {
-  std::vector<std::string> nvrtc_folders = {};  // They follow the system's search path.
-  std::filesystem::path cache = {};             // Folder for compiled kernels, or empty.
+  std::filesystem::path torch_folder = {};  // See core::ModelDevice.
+  std::filesystem::path cache = {};         // Folder for compiled kernels, or empty.
 };
 
 struct CompiledKernel {

@@ -62,12 +62,17 @@ Result<std::shared_ptr<const Context>> Context::open(const GpuChoice& choice) {
   if (!driver) return fail(driver.error());
   const auto ordinal = choose_ordinal(*driver, choice);
   if (!ordinal) return fail(ordinal.error());
-  Context context(*driver, *ordinal);
   int device = 0;
-  const auto properties =
-      driver->get_device(&device, *ordinal)
-          .and_then([&] { return driver->retain_context(&context.handle_, device); })
-          .and_then([&] { return properties_of(*driver, device); });
+  Handle handle = nullptr;
+  const Status retained = driver->get_device(&device, *ordinal).and_then([&] {
+    return driver->retain_context(&handle, device);
+  });
+  if (!retained) return fail(retained.error());
+  Context context(*driver, *ordinal);
+  context.handle_.reset(handle, [release = driver->release_context, device](Handle) {
+    static_cast<void>(release(device));
+  });
+  const auto properties = properties_of(*driver, device);
   if (!properties) return fail(properties.error());
   context.properties_ = *properties;
   return std::make_shared<const Context>(std::move(context));
@@ -86,7 +91,7 @@ Result<MemoryInfo> Context::memory() const {
 
 // In the default mode, an allocation would break a CUDA graph that the script is capturing.
 Status Context::within(const std::function<Status()>& work) const {
-  if (Status pushed = driver_.push_context(handle_); !pushed) return pushed;
+  if (Status pushed = driver_.push_context(handle_.get()); !pushed) return pushed;
   int mode = kRelaxedCapture;
   const Status done = driver_.exchange_capture_mode(&mode).and_then([&] {
     const Status worked = work();

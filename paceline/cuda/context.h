@@ -46,7 +46,7 @@ class Context {
 
   Driver driver_;
   int ordinal_;
-  Handle handle_ = nullptr;
+  std::shared_ptr<void> handle_;  // Its end frees the context's memory, unless PyTorch holds it.
   Properties properties_;
 };
 

@@ -24,6 +24,7 @@ struct Driver {
   Function<char*, int, int> device_name{api, "cuDeviceGetName"};
   Function<Uuid*, int> device_uuid{api, "cuDeviceGetUuid_v2"};
   Function<Handle*, int> retain_context{api, "cuDevicePrimaryCtxRetain"};
+  Function<int> release_context{api, "cuDevicePrimaryCtxRelease_v2"};
   Function<Handle> push_context{api, "cuCtxPushCurrent_v2"};
   Function<Handle*> pop_context{api, "cuCtxPopCurrent_v2"};
   Function<int*> exchange_capture_mode{api, "cuThreadExchangeStreamCaptureMode"};

@@ -102,7 +102,7 @@ Status Gpu::compute(Handle function, const Operands& operands, const Staging& st
   std::size_t blocks = launch.blocks;
   std::size_t scratch_floats = launch.scratch_floats;
   const MutexLock lock(mutex_);
-  if (Status ok = reserve_workspace(staging.size() + teams * scratch_floats * sizeof(float)); !ok)
+  if (Status ok = reserve_workspace(staging.size(), teams * scratch_floats * sizeof(float)); !ok)
     return ok;
   std::byte* const buffer = workspace_->bytes().data();
   std::byte* scratch = buffer + staging.size();
@@ -125,11 +125,14 @@ Status Gpu::compute(Handle function, const Operands& operands, const Staging& st
 }
 
 // It grows in few steps, because freeing it waits for all of the script's kernels.
-Status Gpu::reserve_workspace(std::size_t size) {
+Status Gpu::reserve_workspace(std::size_t staged, std::size_t scratch) {
+  const std::size_t size = staged + scratch;
   if (workspace_ && size_of(workspace_) >= size) return {};
   constexpr std::size_t kMinWorkspace = std::size_t{2} << 20U;
+  constexpr std::size_t kUsualStaging = 5 * processing::kMaxStagedFloats;  // Bytes, with tables.
   workspace_ = nullptr;
-  auto larger = memory_->take_workspace(std::max(size + size / 8, kMinWorkspace));
+  auto larger =
+      memory_->take_workspace(std::max(size + size / 8, kMinWorkspace), staged > kUsualStaging);
   if (!larger) return fail(larger.error());
   workspace_ = std::move(*larger);
   return {};

@@ -33,7 +33,7 @@ class Gpu {
   Status transfer(const Operand& host, const Operands& of_copy) PACELINE_EXCLUDES(mutex_);
   Status compute(Handle function, const Operands& operands, const Staging& staging,
                  const processing::Launch& launch) PACELINE_EXCLUDES(mutex_);
-  Status reserve_workspace(std::size_t size) PACELINE_REQUIRES(mutex_);
+  Status reserve_workspace(std::size_t staged, std::size_t scratch) PACELINE_REQUIRES(mutex_);
 
   std::shared_ptr<const Context> context_;
   std::shared_ptr<Memory> memory_;

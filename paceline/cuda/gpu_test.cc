@@ -100,6 +100,21 @@ TEST_F(GpuTest, RunsKernelsOnAFullDevice) {
   EXPECT_THAT(values, ::testing::Each(1));
 }
 
+TEST_F(GpuTest, StagesNoWholeVectorInTheScriptsReserve) {
+  const auto gpu = Gpu::open({}, {}).value();
+  gpu->memory().allow(gpu->context().memory().value().free);
+  for (const bool stages_much : {false, true}) {
+    const MutablePayload workspace = gpu->memory().take_workspace(100, stages_much).value();
+    EXPECT_EQ(gpu->context().holds(workspace->bytes().data()), !stages_much);
+  }
+}
+
+TEST_F(GpuTest, ReleasesTheContextOfAGpuThatItDoesNotUse) {
+  set_fault("* cuDevicePrimaryCtxRelease_v2 1");
+  EXPECT_TRUE(Gpu::open({}, {}));
+  EXPECT_TRUE(set_fault(""));
+}
+
 TEST_F(GpuTest, CompilesOnceUnlessTheCacheIsDamaged) {
   const std::filesystem::path cache = cat(::testing::TempDir(), "kernels-", os::process_id());
   ASSERT_TRUE(Gpu::open({}, {.cache = cache}));

@@ -1,6 +1,7 @@
 #include "paceline/cuda/memory.h"
 
 #include <algorithm>
+#include <optional>
 #include <utility>
 
 namespace paceline::cuda {
@@ -30,15 +31,12 @@ Result<MutablePayload> allocate(const std::shared_ptr<const Context>& context, A
   return MutablePayload(new Buffer({static_cast<std::byte*>(address), size}), free);
 }
 
-bool lacks_memory(const Result<MutablePayload>& buffer) {
-  return !buffer && buffer.error().code == Code::Refused;
-}
-
 }  // namespace
 
 void Memory::allow(std::size_t reserve) {
   const MutexLock lock(mutex_);
   reserve_ = reserve;
+  may_grow_ = true;
 }
 
 Result<MutablePayload> Memory::take(std::size_t size) {
@@ -46,7 +44,7 @@ Result<MutablePayload> Memory::take(std::size_t size) {
   std::optional<std::size_t> reserve;
   {
     const MutexLock lock(mutex_);
-    reserve = reserve_;
+    if (may_grow_) reserve = reserve_;
     const auto found = std::ranges::find(cached_, size, size_of);
     if (found != cached_.end()) {
       buffer = std::move(*found);
@@ -57,6 +55,8 @@ Result<MutablePayload> Memory::take(std::size_t size) {
     auto made = make(size, *reserve);
     if (!made) return made;
     buffer = std::move(*made);
+    const MutexLock lock(mutex_);
+    if (!buffer) may_grow_ = false;
   }
   if (!buffer) return nullptr;
   return MutablePayload(buffer.get(), [self = shared_from_this(), buffer](Buffer*) mutable {
@@ -64,20 +64,23 @@ Result<MutablePayload> Memory::take(std::size_t size) {
   });
 }
 
-Result<MutablePayload> Memory::make(std::size_t size, std::size_t reserve) {
+Result<MutablePayload> Memory::make(std::size_t size, std::size_t reserve) const {
   const auto memory = context_->memory();
   if (!memory) return fail(memory.error());
-  if (memory->free >= size + reserve) {
-    if (auto buffer = allocate(context_, kOnDevice, size); !lacks_memory(buffer)) return buffer;
-  }
-  const MutexLock lock(mutex_);
-  reserve_.reset();
-  return nullptr;
+  if (memory->free < size + reserve) return nullptr;
+  auto buffer = allocate(context_, kOnDevice, size);
+  const bool lacks_memory = !buffer && buffer.error().code == Code::Refused;
+  return lacks_memory ? nullptr : buffer;
 }
 
-Result<MutablePayload> Memory::take_workspace(std::size_t size) const {
-  auto buffer = allocate(context_, kOnDevice, size);
-  return lacks_memory(buffer) ? allocate(context_, kPinned, size) : buffer;
+Result<MutablePayload> Memory::take_workspace(std::size_t size, bool stages_much) {
+  std::size_t reserve = 0;
+  if (stages_much) {
+    const MutexLock lock(mutex_);
+    reserve = reserve_;
+  }
+  auto buffer = make(size, reserve);
+  return buffer && *buffer == nullptr ? allocate(context_, kPinned, size) : buffer;
 }
 
 void Memory::give_back(MutablePayload buffer) {

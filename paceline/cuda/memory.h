@@ -3,7 +3,6 @@
 #include <cstddef>
 #include <deque>
 #include <memory>
-#include <optional>
 
 #include "paceline/base/bytes.h"
 #include "paceline/base/mutex.h"
@@ -21,17 +20,21 @@ class Memory : public std::enable_shared_from_this<Memory> {
   void allow(std::size_t reserve) PACELINE_EXCLUDES(mutex_);
   // Returns null before allow(). After the first lack of room, it only reuses buffers.
   Result<MutablePayload> take(std::size_t size) PACELINE_EXCLUDES(mutex_);
-  // Returns memory that one launch needs. It is pinned memory of the host if the device is full.
-  Result<MutablePayload> take_workspace(std::size_t size) const;
+  // Returns memory that one launch needs. It is pinned memory of the host if the device is full, or
+  // if it `stages_much` and would cut into the reserve.
+  Result<MutablePayload> take_workspace(std::size_t size, bool stages_much)
+      PACELINE_EXCLUDES(mutex_);
 
  private:
-  Result<MutablePayload> make(std::size_t size, std::size_t reserve) PACELINE_EXCLUDES(mutex_);
+  // Returns null if the device would have fewer than `reserve` free bytes.
+  Result<MutablePayload> make(std::size_t size, std::size_t reserve) const;
   void give_back(MutablePayload buffer) PACELINE_EXCLUDES(mutex_);
 
   std::shared_ptr<const Context> context_;
   Mutex mutex_;
-  std::optional<std::size_t> reserve_ PACELINE_GUARDED_BY(mutex_);  // Null: no new buffers.
-  std::deque<MutablePayload> cached_ PACELINE_GUARDED_BY(mutex_);   // Oldest first.
+  std::size_t reserve_ PACELINE_GUARDED_BY(mutex_) = 0;
+  bool may_grow_ PACELINE_GUARDED_BY(mutex_) = false;
+  std::deque<MutablePayload> cached_ PACELINE_GUARDED_BY(mutex_);  // Oldest first.
 };
 
 }  // namespace paceline::cuda

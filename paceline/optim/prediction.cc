@@ -49,8 +49,11 @@ void Prediction::reset(std::span<float> weights, std::span<const float> pulled) 
 
 void Prediction::rebase(std::span<float> weights, std::span<const float> pulled) {
   PACELINE_CHECK(weights.size() == start_.size() && pulled.size() == start_.size(), "one shard");
-  processor_->run(kernels::Rebase{weights.data(), start_.data(), pulled.data(), pulled.size()},
-                  processing::launch_over(pulled.size()));
+  for (std::size_t at = 0; at < pulled.size(); at += processing::kMaxStagedFloats) {
+    const std::size_t count = std::min(processing::kMaxStagedFloats, pulled.size() - at);
+    processor_->run(kernels::Rebase{&weights[at], start_.data() + at, &pulled[at], count},
+                    processing::launch_over(count));
+  }
 }
 
 void Prediction::add(std::span<float> weights, std::span<const float> gradient,

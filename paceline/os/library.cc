@@ -1,5 +1,7 @@
 #include "paceline/os/library.h"
 
+#include <filesystem>
+
 #include <dlfcn.h>
 
 namespace paceline::os {
@@ -11,5 +13,11 @@ Result<Library> Library::load(const std::string& name) {
 }
 
 void* Library::find(const char* symbol) const { return dlsym(handle_, symbol); }
+
+std::string folder_of_library(const void* function) {
+  Dl_info info{};
+  if (dladdr(function, &info) == 0) return {};
+  return std::filesystem::path(info.dli_fname).parent_path();
+}
 
 }  // namespace paceline::os

@@ -20,4 +20,7 @@ class Library {
   void* handle_;
 };
 
+// Returns the folder of the loaded library that has this function, or an empty text.
+std::string folder_of_library(const void* function);
+
 }  // namespace paceline::os

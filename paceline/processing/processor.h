@@ -37,6 +37,10 @@ struct Launch {
   std::size_t scratch_floats = 0;  // For each team.
 };
 
+// A GPU stages the host's floats of one launch. So a worker cuts a pass over a payload to this
+// size.
+inline constexpr std::size_t kMaxStagedFloats = std::size_t{1} << 24U;
+
 // The launch of a kernel of kernels/vectors.h.
 Launch launch_over(std::size_t floats);
 

@@ -10,8 +10,7 @@ namespace {
 
 // A bucket of a million floats then has enough blocks for a GPU.
 constexpr std::size_t kSliceFloats = std::size_t{1} << 14U;
-// A GPU stages the host's floats of one launch, so this bounds its buffer to 64 MiB.
-constexpr std::size_t kLaunchSlices = 1024;
+constexpr std::size_t kLaunchSlices = kMaxStagedFloats / kSliceFloats;
 
 std::size_t size_of(FlatVector flat) {
   std::size_t size = 0;

@@ -70,7 +70,7 @@ inline core::ModelDevice device_of(const nlohmann::json& description) {
   const nlohmann::json& device = description.at("device");
   const std::uintptr_t address = device.at("address");
   // NOLINTNEXTLINE(performance-no-int-to-ptr): only the driver uses it.
-  return {reinterpret_cast<const void*>(address), device.at("nvrtc_folders")};
+  return {reinterpret_cast<const void*>(address), device.at("torch_folder")};
 }
 
 inline runtime::EmbeddedWorker worker_of(const nlohmann::json& description) {

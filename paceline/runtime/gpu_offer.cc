@@ -7,7 +7,7 @@
 
 namespace paceline::runtime {
 
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(GpuOffer, uuid, nvrtc_folders, spare_bytes, reserve)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(GpuOffer, uuid, torch_folder, spare_bytes, reserve)
 
 namespace {
 

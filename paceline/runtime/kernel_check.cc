@@ -159,11 +159,11 @@ std::vector<std::byte> run_all_kernels(processing::Processor& processor, std::ui
 }
 
 Result<std::unique_ptr<cuda::Gpu>> open_checked_gpu(const cuda::GpuChoice& choice,
-                                                    std::vector<std::string> nvrtc_folders) {
+                                                    const std::string& torch_folder) {
   // The matrix is large enough for the low-rank codec, and no size is a multiple of a team.
   constexpr std::uint64_t kRows = 43;
   constexpr std::uint64_t kColumns = 283;
-  auto gpu = cuda::Gpu::open(choice, {std::move(nvrtc_folders), kernel_cache()});
+  auto gpu = cuda::Gpu::open(choice, {torch_folder, kernel_cache()});
   if (!gpu) return gpu;
   StagingProcessor staging(**gpu);
   const std::vector<std::byte> results = run_all_kernels(staging, kRows, kColumns);

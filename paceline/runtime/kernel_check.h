@@ -15,6 +15,6 @@ std::vector<std::byte> run_all_kernels(processing::Processor& processor, std::ui
 
 // Opens a GPU. Fails unless its kernels give the CPU's bits.
 Result<std::unique_ptr<cuda::Gpu>> open_checked_gpu(const cuda::GpuChoice& choice,
-                                                    std::vector<std::string> nvrtc_folders);
+                                                    const std::string& torch_folder);
 
 }  // namespace paceline::runtime

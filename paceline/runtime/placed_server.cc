@@ -25,7 +25,8 @@ core::Outputs PlacedServer::step(Time now, const core::Input& input) {
   core::Outputs outputs = server_.step(now, input);
   const std::string before = place_;
   if (!is_decided_ && server_.is_configured() && now >= due_) {
-    due_ = now + kLookForOffer;
+    if (process_.config().cluster.processor == core::ProcessorChoice::Auto)
+      due_ = now + kLookForOffer;
     decide();
   }
   if (opening_.valid()) finish_opening({});
@@ -42,6 +43,8 @@ void PlacedServer::decide() {
   const store::RunSpec::Cluster& cluster = process_.config().cluster;
   const Job& job = process_.job();
   const std::optional<GpuOffer> offer = read_gpu_offer(job.sockets);
+  // Only the offer says which GPU the first worker has, and where NVRTC is.
+  if (cluster.processor == core::ProcessorChoice::Gpu && job.workers > 0 && !offer) return;
   const std::uint32_t servers = (cluster.servers + cluster.server_hosts - 1) / cluster.server_hosts;
   const core::PlacementFacts facts{
       .choice = cluster.processor,
@@ -59,8 +62,7 @@ void PlacedServer::decide() {
   reason_ = reason;
   reserve_ = gpu.reserve;
   // The thread is detached, so that a driver that hangs cannot keep the process from ending.
-  std::packaged_task open(
-      [gpu] { return open_checked_gpu({.uuid = gpu.uuid}, gpu.nvrtc_folders); });
+  std::packaged_task open([gpu] { return open_checked_gpu({.uuid = gpu.uuid}, gpu.torch_folder); });
   opening_ = open.get_future();
   std::thread(std::move(open)).detach();
   // A user who has asked for the GPU expects the first step there.

@@ -37,7 +37,7 @@ std::optional<Sharing> exchange_sharing(std::optional<Sharing> next) {
 Status attach_gpu(const Job& job, const core::ModelDevice& model) {
   if (live_processor().gpu() != nullptr) return {};  // The script has had an earlier training.
   if (has_gpu_failed(job)) return fail(Code::Unavailable, "the GPU has failed earlier in this run");
-  return open_checked_gpu({model.address}, model.nvrtc_folders).map([](auto gpu) {
+  return open_checked_gpu({model.address}, model.torch_folder).map([](auto gpu) {
     live_processor().attach(std::move(gpu));
   });
 }
@@ -55,7 +55,7 @@ void use_model_gpu(RunProcess& process, const core::ModelDevice& model, bool has
     process.log(core::Level::Warning, text);
     if (job.local == 0) process.send(Notice{text});
   }
-  Sharing sharing{.offer = {.nvrtc_folders = model.nvrtc_folders},
+  Sharing sharing{.offer = {.torch_folder = model.torch_folder},
                   .folder = job.local == 0 ? job.sockets : "",
                   .keeps_vectors = !has_tables};
   if (choice == core::ProcessorChoice::Gpu) return sharing.carry_out(0, 0);

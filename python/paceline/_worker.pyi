@@ -63,7 +63,7 @@ class TensorList:
 
 MIN_GPU_WEIGHTS: int = 4000000
 
-def open_gpu(address: int, nvrtc_folders: Sequence[str]) -> str:
+def open_gpu(address: int, torch_folder: str) -> str:
     """
     Opens the GPU with this address outside a run, and returns its name. Raises InvalidArgument unless its kernels give the CPU's bits.
     """

@@ -8,12 +8,12 @@
 namespace paceline::python {
 namespace {
 
-Result<std::string> attach_gpu(std::uintptr_t address, std::vector<std::string> nvrtc_folders) {
+Result<std::string> attach_gpu(std::uintptr_t address, const std::string& torch_folder) {
   runtime::LiveProcessor& processor = runtime::live_processor();
   if (processor.gpu() == nullptr) {
     // NOLINTNEXTLINE(performance-no-int-to-ptr): only the driver uses it.
     const cuda::GpuChoice choice{reinterpret_cast<const void*>(address)};
-    auto gpu = runtime::open_checked_gpu(choice, std::move(nvrtc_folders));
+    auto gpu = runtime::open_checked_gpu(choice, torch_folder);
     if (!gpu) return fail(gpu.error());
     processor.attach(std::move(*gpu));
   }
@@ -26,10 +26,10 @@ void bind_gpu(nb::module_& module) {
   module.attr("MIN_GPU_WEIGHTS") = core::kMinGpuWeights;
   module.def(
       "open_gpu",
-      [](std::uintptr_t address, const std::vector<std::string>& nvrtc_folders) {
-        return *without_gil([&] { return attach_gpu(address, nvrtc_folders); });
+      [](std::uintptr_t address, const std::string& torch_folder) {
+        return *without_gil([&] { return attach_gpu(address, torch_folder); });
       },
-      "address"_a, "nvrtc_folders"_a,
+      "address"_a, "torch_folder"_a,
       "Opens the GPU with this address outside a run, and returns its name. Raises "
       "InvalidArgument unless its kernels give the CPU's bits.");
   module.def(

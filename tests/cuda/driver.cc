@@ -184,6 +184,8 @@ int cuDevicePrimaryCtxRetain(void** context, int /*device*/) {
   return call(__func__, [=](State& all) { *context = &all; });
 }
 
+int cuDevicePrimaryCtxRelease_v2(int /*device*/) { return stand_in_call(__func__); }
+
 int cuCtxPushCurrent_v2(void* /*context*/) {
   return call(__func__, [](State&) { ++contexts; });
 }

@@ -171,7 +171,7 @@ def test_a_full_gpu_changes_no_bit(tmp_path, monkeypatch):
         "cuMemAlloc_v2 3",
         pytest.param("cuMemcpyAsync 450", marks=pytest.mark.nightly),
         pytest.param("cuEventSynchronize 160", marks=pytest.mark.nightly),
-        pytest.param("cuMemGetInfo_v2 2", marks=pytest.mark.nightly),
+        pytest.param("cuMemGetInfo_v2 3", marks=pytest.mark.nightly),
     ],
 )
 def test_a_run_survives_an_error_of_the_gpu_and_goes_on_with_the_cpu(tmp_path, monkeypatch, program, call):

@@ -46,17 +46,19 @@ class PushEncoder {
       restart();
       return layout_.size;
     }
-    // A GPU takes as long for one piece as for a hundred, so it encodes all at once.
-    if (first > 0 && processor_.is_on_device(gradient.data())) return layout_.size;
     const std::span<const kernels::Piece> pieces = layout_.pieces;
     const auto open = pieces.first(open_);
     const std::span complete(std::ranges::lower_bound(open, first, {}, &kernels::Piece::first),
                              open.end());
+    // A GPU takes as long for one piece as for many.
+    constexpr std::size_t kMinGpuPieces = 48;
+    if (first > 0 && complete.size() < kMinGpuPieces && processor_.is_on_device(gradient.data()))
+      return final_bytes();
     has_failed_ =
         has_failed_ || !encode_push(processor_, complete, seed_, gradient, payload_->bytes(),
                                     {residual_.span(), next_residual_.span()});
     if (!has_failed_) open_ -= complete.size();
-    return open_ < pieces.size() ? pieces[open_].offset : layout_.size;
+    return final_bytes();
   }
 
   // A gradient that is too large to quantize stays float32.
@@ -73,6 +75,10 @@ class PushEncoder {
   }
 
  private:
+  std::size_t final_bytes() const {
+    return open_ < layout_.pieces.size() ? layout_.pieces[open_].offset : layout_.size;
+  }
+
   void restart() {
     open_ = layout_.pieces.size();
     final_from_ = layout_.count;

@@ -16,10 +16,12 @@
 #include <ATen/Context.h>
 #include <ATen/Parallel.h>
 #include <ATen/core/grad_mode.h>
+#include <ATen/ops/empty.h>
 #include <ATen/ops/from_blob.h>
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/os/library.h"
 #include "paceline/processing/tensor_list.h"
 #include "paceline/runtime/worker_gpu.h"
 #include "paceline/store/checkpoint.h"
@@ -379,7 +381,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
 
   // The processor's kernels have a stream of their own. A blocking copy waits for LibTorch's.
   void await_gpu() const {
-    if (gpu_) static_cast<void>(at::zeros({1}, *gpu_).cpu());
+    if (gpu_) static_cast<void>(at::empty({1}, *gpu_).cpu());
   }
 
   void seed_generators(std::uint64_t seed) const {
@@ -400,7 +402,8 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
 
   Task task_;
   std::optional<at::Device> gpu_;  // The model's device, unless that is the CPU.
-  core::ModelDevice device_;
+  core::ModelDevice device_{
+      .torch_folder = os::folder_of_library(reinterpret_cast<const void*>(&at::globalContext))};
   Backward backward_;
   FlatModel model_;
   std::vector<float> initial_;

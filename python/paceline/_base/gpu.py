@@ -15,15 +15,14 @@ class ModelDevice(TypedDict):
     """The fields of `core::ModelDevice`."""
 
     address: int
-    nvrtc_folders: list[str]
+    torch_folder: str
 
 
 def describe(weights: Iterable[torch.Tensor]) -> ModelDevice:
     """Describes the first accelerator that has one of these weights."""
     storage = next((weight.untyped_storage() for weight in weights if _has_address(weight)), None)
-    packages = pathlib.Path(torch.__file__).parents[1]
-    folders = {str(library.parent) for library in packages.glob("nvidia/*/lib/libnvrtc.so.*")}
-    return {"address": 0 if storage is None else storage.data_ptr(), "nvrtc_folders": sorted(folders)}
+    folder = pathlib.Path(torch.__file__).parent / "lib"
+    return {"address": 0 if storage is None else storage.data_ptr(), "torch_folder": str(folder)}
 
 
 def _has_address(weight: torch.Tensor) -> bool:
