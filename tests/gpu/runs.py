@@ -21,7 +21,13 @@ LOCKSTEP = ["-np", 2, "--set", "sync.force_sharing=true"]
 NO_TAKEOVER = ["--set", "sync.take_over=false"]
 BSP = ["-np", 2, "--sync", "bsp"]
 ENGINES = {"lockstep": [*LOCKSTEP, *NO_TAKEOVER], "bsp": BSP}
-SERVERS_ON_DEVICE = ["--set", f"cluster.processor={'cpu' if DEVICE == 'cpu' else 'gpu'}"]
+# A server waits half of `lost_after` for its GPU, which many parallel cases make slow to open.
+SERVERS_ON_DEVICE = [
+    "--set",
+    f"cluster.processor={'cpu' if DEVICE == 'cpu' else 'gpu'}",
+    "--set",
+    "cluster.lost_after=90",
+]
 
 
 def _environment():

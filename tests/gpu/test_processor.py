@@ -10,7 +10,8 @@ SERVERS_ON_CPU = ["--set", "cluster.processor=cpu"]
 ON_GPU = "the servers compute on the GPU"
 LARGE_WIDTH = 3001  # With 9 million weights, `auto` chooses the GPU.
 
-ONE_WORKER = ["-np", 1, "--sync", "dssp", "--compression"]
+# With this range no worker computes ahead.
+ONE_WORKER = ["-np", 1, "--sync", "dssp:0-15", "--compression"]
 # Only such runs have the same bits each time. In other runs, the timing decides the order of the sums.
 DETERMINISTIC_RUNS = {
     "bsp-adamw": (BSP, "adamw"),
