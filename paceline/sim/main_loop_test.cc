@@ -59,6 +59,14 @@ TEST(MainLoop, TheHelpersUseUpTheirLeadAtTheEndOfAnEpoch) {
   EXPECT_GT(efficiency(run_well(counting("dssp", slowdowns, {.epochs = 6})), slowdowns), 0.93);
 }
 
+// Its first part of an epoch does not wait for the helpers.
+TEST(MainLoop, ASlowMainWorkerDoesNotOutrunItsHelpersInALaterEpoch) {
+  for (const double slowdown : {3, 10, 30}) {
+    for (const std::uint64_t reads_ahead : {0U, 4U})
+      run_well(counting("dssp", {slowdown, 1}, {.reads_ahead = reads_ahead, .epochs = 2}));
+  }
+}
+
 TEST(MainLoop, TrainsThePartsOfItsOnlyHelperWithoutAnotherStep) {
   for (const std::uint64_t reads_ahead : {0U, 4U}) {
     const TestScenario ended =

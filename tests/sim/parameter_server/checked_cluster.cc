@@ -307,7 +307,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
       restores_.see_compute(pid, *compute);
       if (host_checker_.has_lost_main() || host_checker_.is_forked()) main_loop_.see_new_main();
-      fail(main_loop_.see_part(process.is_main, compute->begin));
+      fail(main_loop_.see_part(process.is_main, compute->begin, compute->count));
       const bool is_main_script = process.script != nullptr && process.is_main;
       if (!host_checker_.is_forked())
         fail(lookahead_.see_pass({process.node.index}, is_main_script, *compute));

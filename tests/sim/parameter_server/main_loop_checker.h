@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <map>
 #include <string>
 
 #include "paceline/base/text.h"
@@ -13,8 +14,8 @@
 namespace paceline::sim {
 
 // Checks invariant 22 on the parameter server: the main script computes one part of each batch, in
-// order, and the other scripts lead it by a bounded number of batches. The check ends when the run
-// gets another main script.
+// order, and the other scripts lead it by a bounded number of batches. If no worker fails, they
+// never fall behind it, in any epoch. The check ends when the run gets another main script.
 class MainLoopChecker {
  public:
   explicit MainLoopChecker(const TestScenario& scenario) : scenario_(scenario) {
@@ -23,15 +24,17 @@ class MainLoopChecker {
     is_checked_ = scenario.script && scenario.script->positions > 1 && !is_main_corrupt && policy &&
                   ((*policy)->is_asynchronous() || (*policy)->applies_whole_supersteps());
     may_compute_ahead_ = policy && (*policy)->is_asynchronous();
+    is_undisturbed_ = is_checked_ && is_undisturbed(scenario);
   }
 
   void see_new_main() { is_checked_ = false; }
 
   // Returns the broken invariant, or nothing.
-  std::string see_part(bool is_main, std::uint64_t position) {
+  std::string see_part(bool is_main, std::uint64_t position, std::uint64_t count) {
     if (!is_checked_) return {};
     const ScriptOptions& script = *scenario_.script;
     const std::uint64_t batch = position / script.positions;
+    begun_[batch] += count;
     if (!is_main) {
       const std::uint64_t lead = parameter_server::PartPlanner::kMaxLead + script.reads_ahead +
                                  (may_compute_ahead_ ? kMaxPassesAhead : 0);
@@ -42,6 +45,8 @@ class MainLoopChecker {
     // The main worker may have to give a second opinion on a corrupt gradient.
     if (batch < steps_ && script.may_count && !scenario_.bad_worker)
       return cat("invariant 22: the main script repeats step ", batch);
+    if (is_undisturbed_ && batch >= 2 && begun_[batch - 2] < script.positions)
+      return cat("invariant 22: the main script leaves batch ", batch - 2, " behind");
     steps_ = std::max(steps_, batch + 1);
     return {};
   }
@@ -50,10 +55,22 @@ class MainLoopChecker {
   static constexpr std::uint64_t kMaxPassesAhead =
       2 * parameter_server::LookaheadChoice::kMaxPassesPerPush - 1;
 
+  static bool is_undisturbed(const TestScenario& scenario) {
+    const auto is_steady = [](const Speed& speed) {
+      return speed == Speed{.step = speed.step, .jitter = speed.jitter, .fixed = speed.fixed};
+    };
+    TestScenario without_script = scenario;
+    without_script.script.reset();
+    return without_script.is_calm() && scenario.run.takes_over && scenario.losses.empty() &&
+           scenario.script->breaks_after.empty() && std::ranges::all_of(scenario.speeds, is_steady);
+  }
+
   const TestScenario& scenario_;
   bool is_checked_ = false;
   bool may_compute_ahead_ = false;
-  std::uint64_t steps_ = 0;  // Steps that the main script has begun.
+  bool is_undisturbed_ = false;
+  std::map<std::uint64_t, std::uint64_t> begun_;  // Positions of each batch.
+  std::uint64_t steps_ = 0;                       // Steps that the main script has begun.
 };
 
 }  // namespace paceline::sim

@@ -80,14 +80,14 @@ std::optional<protocol::Range> PartPlanner::next_for_main(const Team& team) cons
 }
 
 // The main script gets the weights of an epoch's end with its first part of the next epoch. So it
-// never waits there.
+// never waits there. It may then be ahead of the helpers, so their earlier batches count too.
 bool PartPlanner::is_main_early() const {
   if (parts_.ledger.is_at_stop(parts_.roster.epochs())) return false;
-  const auto is_in_batch = [&, batch = main_batch()](const Batch& part) {
-    return part.begin / positions() == batch;
+  const auto is_due = [&, batch = main_batch()](const Batch& part) {
+    return part.begin / positions() <= batch;
   };
   return std::ranges::any_of(helpers(), [&](WorkerId helper) {
-    return std::ranges::any_of(parts_.leases[helper].samples.batches(), is_in_batch);
+    return std::ranges::any_of(parts_.leases[helper].samples.batches(), is_due);
   });
 }
 

@@ -51,7 +51,7 @@ class PartPlanner {
   std::optional<protocol::Range> next(WorkerId worker) const;
   void leased(WorkerId worker, protocol::Range part);
 
-  // Whether a helper still computes a part of the main worker's next batch.
+  // Whether a helper still computes a part of the main worker's next batch, or of an earlier one.
   bool is_main_early() const;
   // Whether the main worker has read ahead only its share of a batch whose helpers are gone.
   bool is_main_lease_outdated() const;
