@@ -47,13 +47,20 @@ def free_bytes(device: torch.device) -> int:
         return 0
 
 
+def _record_event(device: torch.device) -> Any:
+    """A thread that waits for an ordinary CUDA event spins, and takes a core from the loader and the servers."""
+    stream = _streams(device).current_stream(device)
+    if device.type == "cuda":
+        return stream.record_event(_streams(device).Event(blocking=True))
+    return stream.record_event()
+
+
 class Mark:
     """The end of the work that this thread has given to a device so far."""
 
     def __init__(self, device: torch.device) -> None:
         self._device = device
-        module = _streams(device)
-        self._event = module.current_stream(device).record_event() if module else None
+        self._event = _record_event(device) if _streams(device) else None
 
     def wait(self) -> None:
         if self._event is None and self._device.type != "cpu":
@@ -186,7 +193,12 @@ def _run_job(
             # A new thread begins on GPU 0, and would take memory there.
             stack.enter_context(_streams(device).device(device))
             stack.enter_context(_streams(device).stream(_side_stream(device)))
-            stack.callback(_side_stream(device).synchronize)
+            stack.callback(_await_stream, device)
         for mark in marks:
             mark.wait()
         job()
+
+
+def _await_stream(device: torch.device) -> None:
+    """Waits for this thread's stream. Its own `synchronize` would spin."""
+    Mark(device).wait()
