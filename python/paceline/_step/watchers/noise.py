@@ -32,6 +32,7 @@ class NoiseWatch(Watcher):
         self._report = functools.cache(backend.report)
         self._devices = replica.model.accelerators()
         self._norms = replica.model.layers_of(_compat.BatchNorm)
+        self._rnns = replica.model.layers_of(torch.nn.RNNBase)
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
@@ -157,7 +158,7 @@ class NoiseWatch(Watcher):
         if not before:
             return
         moved = {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}
-        if not moved:
+        if not moved and not self._has_rnn_dropout():
             return
         if isinstance(order, Order):
             shares_generator = bool(moved & order.used_generators)
@@ -165,6 +166,10 @@ class NoiseWatch(Watcher):
             shares_generator = order is not None
         if shares_generator or not self._is_lone:
             self.report_draws()
+
+    def _has_rnn_dropout(self) -> bool:
+        """cuDNN has its own generator for an RNN's dropout. PyTorch's generator moves only once, to seed it."""
+        return any(rnn.training and rnn.dropout > 0 and rnn.num_layers > 1 for rnn in self._rnns)
 
     def _has_drawn_between_iterations(self) -> bool:
         """A script may draw new data for each epoch.
