@@ -289,6 +289,13 @@ def test_what_the_servers_cannot_apply_is_refused(make, sentence):
         ServerOptimizer(FlatModel([model]), make(model))
 
 
+def test_an_lstm_may_keep_its_weights_in_one_buffer_as_under_cudnn():
+    model = torch.nn.LSTM(2, 2)
+    torch.nn.utils.vector_to_parameters(torch.zeros(48), model.parameters())
+    assert len({weight.untyped_storage().data_ptr() for weight in model.parameters()}) == 1
+    assert len(ServerOptimizer(FlatModel([model]), [torch.optim.Adam(model.parameters())]).describe()) == 4
+
+
 def test_tied_weights_must_be_one_parameter():
     model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Linear(2, 2))
     model[1].weight.data = model[0].weight.data
