@@ -1,6 +1,9 @@
 """Which exceptions are errors of the device."""
 
+from unittest import mock
+
 import pytest
+import torch
 from paceline._base import device_errors
 
 ADVICE = (
@@ -30,3 +33,15 @@ def test_a_tensor_on_the_wrong_device_is_no_error_of_that_device():
     assert not device_errors.find(
         RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu!")
     )
+
+
+@pytest.mark.parametrize(
+    "state, is_of_device",
+    [("device-side assert triggered", False), ("unspecified launch failure", True), (None, True)],
+)
+def test_the_device_says_whether_an_assert_has_made_a_library_fail(monkeypatch, state, is_of_device):
+    stream = mock.Mock(query=mock.Mock(side_effect=state and RuntimeError(f"CUDA error: {state}{ADVICE}")))
+    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
+    monkeypatch.setattr(torch.cuda, "current_stream", lambda: stream)
+    error = RuntimeError("CUDA error: CUBLAS_STATUS_EXECUTION_FAILED when calling `cublasSgemm(...)`")
+    assert bool(device_errors.find(error)) == is_of_device

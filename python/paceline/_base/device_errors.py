@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 
 from paceline._base import environment, process
 
@@ -17,8 +18,9 @@ _OF_DEVICE = re.compile(
     r"\b(CUDA( driver| runtime| unknown)?|HIP|ECC|cuDNN|cuFFT|cusolver) error|Triton Error \[", re.IGNORECASE
 )
 # A bare "device-side assert" would match PyTorch's advice below each CUDA error.
+_ASSERT = "device-side assert triggered"
 _OF_SCRIPT = re.compile(
-    "device-side assert triggered|out of memory|_ALLOC(ATION)?_FAILED"
+    f"{_ASSERT}|out of memory|_ALLOC(ATION)?_FAILED"
     "|invalid device ordinal|invalid configuration argument|_NOT_SUPPORTED|_BAD_PARAM|_INVALID_VALUE"
 )
 
@@ -37,7 +39,22 @@ def find(error: BaseException | None) -> str:
         if _OF_DEVICE.search(text) or type(error).__name__ == "AcceleratorError":
             found = text.partition("\n")[0][:300]
         error = error and (error.__cause__ or error.__context__)
-    return found
+    return "" if found and _has_failed_assert() else found
+
+
+def _has_failed_assert() -> bool:
+    """Asks CUDA whether a kernel has failed an assert, as it does for an index that is out of range.
+
+    Kernels run asynchronously. So the exception often comes from a later call of cuBLAS or cuDNN, which names only
+    its own failure. The question waits for no kernel, because a broken device may never finish one.
+    """
+    cuda = sys.modules.get("torch.cuda")
+    try:
+        if cuda and cuda.is_initialized():
+            cuda.current_stream().query()
+    except RuntimeError as error:
+        return _ASSERT in str(error)
+    return False
 
 
 def install(settings: environment.Settings) -> None:
