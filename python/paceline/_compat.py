@@ -520,10 +520,43 @@ def has_processes(loader: DataLoader[object]) -> bool:
     return has_begun_a_loop(loader) and not isinstance(loader._iterator, _DeferredProcesses)
 
 
-def without_compiling() -> contextlib.AbstractContextManager[object]:
+@contextlib.contextmanager
+def without_compiling() -> Iterator[None]:
     """Compiled functions run as plain Python in the block, from PyTorch 2.6 on."""
-    can_switch = "torch._dynamo.eval_frame" in sys.modules and hasattr(torch.compiler, "set_stance")
-    return torch.compiler.set_stance("force_eager") if can_switch else contextlib.nullcontext()
+    with contextlib.ExitStack() as stack:
+        if "torch._dynamo.eval_frame" in sys.modules and hasattr(torch.compiler, "set_stance"):
+            stack.enter_context(torch.compiler.set_stance("force_eager"))
+            setup = getattr(sys.modules.get("torch._higher_order_ops.utils"), "_set_compilation_env", None)
+            if setup and (cell := decorated_cell(setup)):
+                stack.callback(_patches.TRACING.wrap_inside("_set_compilation_env", cell, _with_tracing))
+            stack.enter_context(_without_flex_warning())
+        yield
+
+
+@contextlib.contextmanager
+def _without_flex_warning() -> Iterator[None]:
+    """FlexAttention would advise `torch.compile` to a script that uses it already."""
+    module = sys.modules.get("torch.nn.attention.flex_attention")
+    shown: set[str] = getattr(module, "_WARNINGS_SHOWN", set())
+    added = {"flex_attention_performance"} - shown
+    shown |= added
+    try:
+        yield
+    finally:
+        shown -= added
+
+
+def _with_tracing(original: Callable[[], Iterator[None]]) -> Iterator[None]:
+    """Lets FlexAttention or `torch.cond` trace the script's function, which generates no kernels.
+
+    Only that trace finds the tensors that the function captures, such as a trained bias. Without it they get no
+    gradient. The tracer cannot follow a function mode such as `WeightStash`.
+    """
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(torch.compiler.set_stance("default"))
+        while torch._C._len_torch_function_stack():
+            stack.enter_context(torch.overrides._pop_mode_temporarily())
+        yield from original()
 
 
 def kept_iterators(loader: DataLoader[object]) -> list[str]:

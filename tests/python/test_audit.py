@@ -15,6 +15,7 @@ from paceline._state.tensors import FlatModel
 from paceline._step.watchers.sketch import sketch
 from torch import nn
 from torch.nn import functional as F
+from torch.nn.attention import flex_attention as flex
 from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -411,3 +412,22 @@ def clamp_into_new_tensors(parameters, limit):
 def test_clipping_inside_a_window_is_unchecked(clip):
     run, _ = audit(accumulation=2, backward=lambda loss, model: (loss.backward(), clip(model.parameters(), 0.1)))
     assert (Effect.UNCHECKED, "early_clipping") in run.findings
+
+
+class BiasedAttention(nn.Module):
+    """Only the trained bias couples the samples, and only its gradient shows that."""
+
+    def __init__(self):
+        super().__init__()
+        self.bias = nn.Parameter(torch.zeros(4, 4))
+
+    def forward(self, x):
+        bias, heads = self.bias * 100 * len(x) ** 2, x.view(-1, 1, 4, 4)
+        return flex.flex_attention(heads, heads, heads, lambda score, _, __, i, j: score + bias[i, j]).flatten(1)
+
+
+@pytest.mark.full
+def test_an_audit_sees_the_gradient_of_a_tensor_that_flex_attention_captures(monkeypatch):
+    monkeypatch.setattr(flex, "_validate_device", lambda *_: None)  # Only its kernels lack a backward pass on the CPU.
+    monkeypatch.setattr(torch.optim.SGD, "step", lambda *_: None)  # The bias stays 0.
+    assert audit(layer=BiasedAttention)[0].rule.audit_result == AuditResult.DIFFERS

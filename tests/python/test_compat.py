@@ -9,6 +9,7 @@ import pytest
 import torch
 from paceline import _compat, _patches
 from torch import nn
+from torch.nn.attention import flex_attention as flex
 from torch.optim import lr_scheduler
 from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader
@@ -105,3 +106,15 @@ def test_the_loss_scale_stays_a_tensor():
 def test_a_gloo_group_needs_no_default_group(address):
     group = _compat.gloo_group(torch.distributed.HashStore(), 0, 1, address, datetime.timedelta(minutes=1))
     assert group.allreduce([torch.ones(1)]).wait() and not torch.distributed.is_initialized()
+
+
+@pytest.mark.full
+@pytest.mark.filterwarnings("error:flex_attention called without")
+def test_flex_attention_finds_a_trained_bias_while_compiling_is_off(monkeypatch):
+    monkeypatch.setattr(flex, "_validate_device", lambda *_: None)  # Only its kernels lack a backward pass on the CPU.
+    monkeypatch.setattr(flex, "_WARNINGS_SHOWN", set())
+    attend = torch.compile(flex.flex_attention, backend=lambda *_: pytest.fail("it compiles"))
+    heads, bias = torch.eye(4).view(1, 1, 4, 4), torch.zeros(4, 4, requires_grad=True)
+    with _compat.without_compiling():
+        attend(heads, heads, heads, lambda score, _, __, i, j: score + bias[i, j]).square().sum().backward()
+    assert bias.grad.any() and not flex._WARNINGS_SHOWN

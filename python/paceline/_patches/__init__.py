@@ -185,6 +185,12 @@ BATCH_NORM = Patch(
     "batch_norm",
     "An audit needs other statistics, and a dispatch mode cannot change the derivative.",
 )
+TRACING = Patch(
+    "torch",
+    "torch._higher_order_ops.utils",
+    "_set_compilation_env",
+    "An audit turns the compiler off, but FlexAttention needs it to find the tensors in a score_mod.",
+)
 
 # ---- in the first step on partitioned data ----
 
