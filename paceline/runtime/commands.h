@@ -20,6 +20,7 @@ struct Programs {
   bool run_is_resumed = false;      // Whether the first host has --resume.
   bool resumes_on_restart = false;  // See HostOptions.
   std::string host = {};            // See advertised_host().
+  bool is_open = false;             // Whether other hosts may join.
 };
 
 // Returns the IP address or name at which the other hosts reach this one. A host that only dials
