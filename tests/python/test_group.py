@@ -10,7 +10,10 @@ import pytest
 import torch
 from conftest import DEADLINE, wait_for
 
+from paceline import _compat
+from paceline._base.environment import Settings
 from paceline._engines.group import Group, Invitation
+from paceline._patches import torchrun
 
 
 def group_with(monkeypatch, backend, may_spread=False, **variables):
@@ -108,6 +111,47 @@ def test_a_local_group_leaves_the_network_to_later_machines(monkeypatch, options
     wait_for("the proof", lambda: group.backend)
     group.close()
     assert os.environ.get("NCCL_SOCKET_IFNAME") == interface
+
+
+@pytest.mark.parametrize(
+    "settings, interface",
+    [
+        (Settings(locals=2), "lo"),
+        (Settings(locals=2, may_spread=True), None),
+        (Settings(locals=2, policy="dssp"), None),
+        (Settings(locals=1), None),
+    ],
+)
+def test_the_scripts_own_group_starts_nccl_on_loopback_if_a_local_group_may_follow(monkeypatch, settings, interface):
+    handlers = dict(_compat.rendezvous_handlers())
+    monkeypatch.setattr(_compat, "rendezvous_handlers", lambda: handlers)
+    monkeypatch.setattr(torchrun, "DistributedDataParallel", mock.Mock())
+    monkeypatch.setattr(torch.distributed, "is_nccl_available", lambda: True)
+    monkeypatch.setattr(os, "environ", {})
+    torchrun.install(settings)
+    assert not os.environ
+    handlers["env"]("env://?world_size=1")
+    assert os.environ.get("NCCL_SOCKET_IFNAME") == interface
+
+
+@pytest.mark.parametrize(
+    "backends, variables, expected",
+    [
+        ("cuda:nccl", {}, "may listen on the network"),
+        ("cuda:nccl", {"NCCL_SOCKET_IFNAME": "lo"}, "formed"),
+        ("cpu:gloo,cuda:gloo", {}, "formed"),
+    ],
+)
+def test_no_local_group_forms_after_nccl_has_chosen_the_network(monkeypatch, backends, variables, expected):
+    monkeypatch.setattr(torch.distributed, "ProcessGroupNCCL", mock.Mock(), raising=False)
+    monkeypatch.delattr(torch.distributed, "ProcessGroupNCCL2", raising=False)
+    monkeypatch.setattr(torch.distributed, "is_initialized", lambda: True)
+    monkeypatch.setattr(torch.distributed, "get_backend_config", lambda: backends)
+    monkeypatch.setattr(os, "environ", dict(variables))
+    invitation, news = Invitation(1, 0, 1, "NCCL", True), queue.Queue()
+    group = Group(invitation, torch.device("cpu"), lambda: invitation, print, lambda: news.put("formed"), news.put)
+    assert expected in news.get(timeout=DEADLINE)
+    group.close()
 
 
 def test_a_store_for_other_machines_refuses_loopback():

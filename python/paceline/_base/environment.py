@@ -40,6 +40,7 @@ class Settings:
     split_batches: str = "auto"
     exact: bool = False
     merge: bool = False
+    may_spread: bool = False  # Whether a machine that joins later may take part in a group of NCCL or Gloo.
     max_steps: int = 0  # 0: no limit
     # False on the first machine under `--trust owner`, where no other machine may name a file.
     takes_paths: bool = True

@@ -109,8 +109,19 @@ def _configure_nccl(own: Invitation) -> None:
     os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
     # NCCL chooses its interface once for the whole process. So it gets loopback only if no later group can have
     # another machine.
-    if own.is_local and not own.may_spread:
-        os.environ["NCCL_SOCKET_IFNAME"] = "lo"
+    if not own.is_local or own.may_spread:
+        return
+    # `_patches/torchrun.py` sets the variable in time, unless the script has given its group a store.
+    if os.environ.get("NCCL_SOCKET_IFNAME") != "lo" and _has_script_used_nccl():
+        raise ConnectionError(
+            "the script's own process group has started NCCL, which may listen on the network. "
+            "Set NCCL_SOCKET_IFNAME=lo"
+        )
+    os.environ["NCCL_SOCKET_IFNAME"] = "lo"
+
+
+def _has_script_used_nccl() -> bool:
+    return bool(_distributed.is_initialized()) and "nccl" in _distributed.get_backend_config()
 
 
 class Group:

@@ -17,18 +17,19 @@ from torch.nn.parallel import DistributedDataParallel
 
 from paceline import _compat, _patches
 from paceline._base.backend import Backend, Effect
+from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from torch._C._distributed_c10d import Store
 
 
-def install() -> None:
+def install(settings: Settings) -> None:
     """Stands in for torchrun in this process."""
     if distributed.is_available():
         handlers = _compat.rendezvous_handlers()
         for scheme in _patches.RENDEZVOUS.names.split():
-            _patches.RENDEZVOUS.replace(handlers, scheme, functools.partial(_rendezvous, handlers[scheme]))
+            _patches.RENDEZVOUS.replace(handlers, scheme, functools.partial(_rendezvous, settings, handlers[scheme]))
         _patches.DDP.replace(DistributedDataParallel, "forward", _forward)
 
 
@@ -44,7 +45,7 @@ def report_batch(backend: Backend, samples: int) -> None:
 
 
 def _rendezvous(
-    original: Callable[..., Iterator[tuple[Store, int, int]]], url: str, **options: object
+    settings: Settings, original: Callable[..., Iterator[tuple[Store, int, int]]], url: str, **options: object
 ) -> Iterator[tuple[Store, int, int]]:
     """A group of one meets in memory, so the workers do not compete for the script's port or file."""
     query = dict(urllib.parse.parse_qsl(urllib.parse.urlparse(url).query))
@@ -55,7 +56,15 @@ def _rendezvous(
         )
     if int(size) != 1:
         return original(url, **options)
+    _keep_nccl_on_loopback(settings)
     return iter([(distributed.HashStore(), 0, 1)])  # type: ignore[attr-defined]
+
+
+def _keep_nccl_on_loopback(settings: Settings) -> None:
+    """NCCL chooses its interface once for each process, and the script's group starts it before the run's group."""
+    may_have_local_group = settings.locals > 1 and not settings.policy
+    if may_have_local_group and not settings.may_spread and distributed.is_nccl_available():
+        os.environ["NCCL_SOCKET_IFNAME"] = "lo"
 
 
 def _forward(self: DistributedDataParallel, *inputs: object, **kwargs: object) -> object:
