@@ -112,6 +112,7 @@ if environment.settings:
     importlib.import_module("paceline._adapters.trackers").share_runs(environment.settings)
     importlib.import_module("paceline._state.instances").install()
     importlib.import_module("paceline._patches.torchrun").install(environment.settings)
+    importlib.import_module("paceline._patches.cuda_graphs").install()
     importlib.import_module("paceline._step.session").shared_files().install()
 
 

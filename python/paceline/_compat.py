@@ -270,6 +270,18 @@ def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
 
+def is_capturing() -> bool:
+    """Says whether a CUDA graph records this thread's kernels. Reading from the device would then fail."""
+    if torch.compiler.is_compiling():
+        return False
+    return torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
+
+
+def is_tracing() -> bool:
+    """Says whether the compiler or a CUDA graph records the caller, so that a watcher must stay out."""
+    return torch.compiler.is_compiling() or is_capturing()
+
+
 def graph_nodes(roots: Iterable[Node | None], descends: Callable[[Any], bool] = bool) -> set[Node]:
     """Returns the nodes of an autograd graph, from the roots down to the first ones for which `descends` is false."""
     found, waiting = set(), list(roots)
@@ -357,7 +369,7 @@ def watch_summed_losses(callback: Callable[[torch.Tensor, torch.Tensor], None]) 
 
 
 def _is_recorded(loss: object) -> bool:
-    if torch.compiler.is_compiling() or type(loss) is not torch.Tensor:
+    if is_tracing() or type(loss) is not torch.Tensor:
         return False
     return torch.is_grad_enabled() and not torch._C._are_functorch_transforms_active()
 

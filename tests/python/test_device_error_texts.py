@@ -29,6 +29,14 @@ def test_an_assert_and_a_lack_of_memory_explain_later_errors(text):
     assert not device_errors.find(raised_after(f"CUDA error: {text}", RuntimeError("CUDA error: unknown error")))
 
 
+@pytest.mark.parametrize(
+    "text",
+    ["operation not permitted when stream is capturing", "operation failed due to a previous error during capture"],
+)
+def test_a_call_that_a_cuda_graph_cannot_capture_is_no_error_of_the_device(text):
+    assert not device_errors.find(RuntimeError(f"CUDA error: {text}{ADVICE}"))
+
+
 def test_a_tensor_on_the_wrong_device_is_no_error_of_that_device():
     assert not device_errors.find(
         RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu!")

@@ -22,14 +22,15 @@ _ASSERT = "device-side assert triggered"
 _OF_SCRIPT = re.compile(
     f"{_ASSERT}|out of memory|_ALLOC(ATION)?_FAILED"
     "|invalid device ordinal|invalid configuration argument|_NOT_SUPPORTED|_BAD_PARAM|_INVALID_VALUE"
+    "|when stream is capturing|previous error during capture"
 )
 
 
 def find(error: BaseException | None) -> str:
     """Returns the first line of the device's error that has led to this exception, or an empty text.
 
-    A device-side assert, a refused argument and a lack of memory are no errors of the device, and neither is what
-    follows from them.
+    A device-side assert, a refused argument or capture, and a lack of memory are no errors of the device. Neither is
+    what follows from them.
     """
     found = ""
     for _ in range(16):  # Causes can form a circle.

@@ -138,7 +138,7 @@ BACKWARD = Patch(
     "torch",
     "torch.autograd",
     "backward",
-    "No hook shows the loss before its backward pass, or that a script trains at all.",
+    "No hook shows the loss before its backward pass, that a script trains at all, or that a CUDA graph captures it.",
 )
 CLIPPING = Patch(
     "torch",

@@ -21,6 +21,7 @@ from paceline import _compat, _compat_huggingface, _patches
 from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.process import warn_once
+from paceline._patches import cuda_graphs
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._step.phase import OpenPhase
 from paceline._step.telemetry import SessionState
@@ -99,6 +100,7 @@ class UpdateGuard:
         session = self._session
         if not torch.compiler.is_compiling() and _compat.is_in_backward():
             refuse_update_in_backward(f"the script calls {type(optimizer).__name__}.step()")
+        cuda_graphs.check_update(optimizer)  # The step's own copies and waits would fail inside a capture.
         closure: Any = args[0] if args and callable(args[0]) else kwargs.get("closure")
         result: object = None
         # Learning rates to restore, so that the script never sees a scaled one.

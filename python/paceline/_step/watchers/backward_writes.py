@@ -80,7 +80,7 @@ class BackwardWrites(Watcher):
 def _install() -> None:
     def backward(original: Callable[..., None], *args: object, **kwargs: object) -> None:
         # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
-        watch = None if torch.compiler.is_compiling() else getattr(_thread, "watch", None)
+        watch = None if _compat.is_tracing() else getattr(_thread, "watch", None)
         if watch is None or _compat.is_in_backward():
             return original(*args, **kwargs)
         with watch.around_backward():

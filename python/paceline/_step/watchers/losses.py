@@ -325,7 +325,7 @@ def _install() -> None:
 
     def backward(original: Callable[..., None], tensors: object, *args: object, **kwargs: object) -> None:
         # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
-        weigher = None if torch.compiler.is_compiling() else getattr(_thread, "weigher", None)
+        weigher = None if _compat.is_tracing() else getattr(_thread, "weigher", None)
         if weigher and not _compat.is_in_backward():
             weigher.announce_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
         original(tensors, *args, **kwargs)

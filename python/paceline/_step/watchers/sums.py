@@ -304,7 +304,7 @@ def _install() -> None:
         original: Callable[..., None], tensors: object, grad_tensors: object = None, *args: object, **kwargs: object
     ) -> None:
         # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
-        gradients = None if torch.compiler.is_compiling() else getattr(_thread, "gradients", None)
+        gradients = None if _compat.is_tracing() else getattr(_thread, "gradients", None)
         if gradients and not _compat.is_in_backward():
             is_plain_loss = _is_scalar(tensors) and grad_tensors is None
             gradients.announce_loss(tensors if is_plain_loss else None)
