@@ -135,6 +135,51 @@ def test_a_device_merges_with_a_cpu(tmp_path):
     assert_few_waits(steps)
 
 
+# The script prints what Paceline adds to a steady step of a lone worker: operators on the device, and waits.
+ALONE = """
+import sys, traceback
+import sim_device, torch, paceline
+from torch.utils._python_dispatch import TorchDispatchMode
+
+class Counter(TorchDispatchMode):
+    count = 0
+
+    def __torch_dispatch__(self, operator, _, args=(), kwargs=None):
+        files = (frame.f_code.co_filename for frame, _ in traceback.walk_stack(sys._getframe(1)))
+        caller = next((file for file in files if not file.startswith(torch.__path__[0])), "")
+        Counter.count += any(part in caller for part in ("/watchers/", "/_state/", "/transfers.py"))
+        return operator(*args, **kwargs or {})
+
+class Descent(torch.optim.Optimizer):
+    def step(self):
+        for parameter in self.param_groups[0]["params"]:
+            parameter.data -= self.param_groups[0]["lr"] * parameter.grad
+
+model, loader = torch.nn.Linear(4, 4).to("sim"), torch.utils.data.DataLoader(torch.ones(8 * 140, 4), 8)
+optimizer = Descent(model.parameters(), dict(lr={rate}))
+labels = torch.zeros(8, dtype=torch.long, device="sim")
+paceline.prepare(model, optimizer, loader)
+for step, batch in enumerate(loader):
+    if step == 65:
+        counter = Counter().__enter__()
+        sim_device.waits.clear()
+    if step == 65 + 60:
+        counter.__exit__(None, None, None)
+        print(Counter.count / 60, sim_device.waits.total() / 60)
+    optimizer.zero_grad()
+    torch.nn.functional.cross_entropy(model(batch.to("sim", non_blocking=True)), labels).backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.parametrize("rate", ["0.1", "torch.tensor(0.1).to('sim')"], ids=["number", "tensor"])
+def test_a_lone_worker_adds_few_operators_and_waits_only_for_its_loss_and_the_step_before(tmp_path, rate):
+    printed, *_ = run(tmp_path, ALONE.replace("{rate}", rate), "-n", 1)
+    operators, waits = map(float, printed)
+    print(operators, waits)
+    assert operators < 32 and waits < 3
+
+
 # The first layer stays on the CPU, and the device draws as dropout would.
 TWO_DEVICES = """
 import sim_device, torch, paceline

@@ -56,11 +56,16 @@ def global_states(devices: Sequence[torch.device]) -> list[object]:
     of the devices.
     """
     numpy_state = _without_arrays(numpy.random.get_state(legacy=False), numpy.ndarray.tobytes)
-    states = [_bytes_of(torch.default_generator.get_state()), random.getstate(), numpy_state]
+    states = [torch_state(), random.getstate(), numpy_state]
     for device in devices:
         if read := getattr(getattr(torch, device.type, None), "get_rng_state", None):
             states.append(_bytes_of(read(device)))
     return states
+
+
+def torch_state() -> object:
+    """Returns the first value of `global_states`, in a tenth of the time."""
+    return _bytes_of(torch.default_generator.get_state())
 
 
 def with_samplers(*owners: object) -> list[object]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import NamedTuple, SupportsFloat
 
 import torch
 
+from paceline._base import transfers
 from paceline._base.backend import Effect
 from paceline._state.replica import Replica
 from paceline._step.cursor import Cursor
@@ -61,8 +62,8 @@ class Dependencies:
         self._asked = _Asked.NEVER
         # `Cursor.restores` when a dry run last moved an average. Only a restore undoes that.
         self._averaged_at: int | None = None
-        self._settings: list[object] = []  # The optimizers' settings before the last update.
-        self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
+        self._settings: list[SupportsFloat] = []  # The optimizers' settings before the last update.
+        self._aborted: tuple[int, list[float]] | None = None  # The last aborted step, and the settings of its update.
 
     def begin_window(self) -> None:
         if self.weights is not self._replica.trained_sample():
@@ -78,10 +79,14 @@ class Dependencies:
 
     def before_update(self) -> None:
         values: list[object] = []
+        rates: list[SupportsFloat] = []
         for optimizer in self._replica.optimizers:
             for group in optimizer.param_groups:
-                values += *group.values(), *group.get("betas", ()), float(group.get("lr") or 0)
+                values += *group.values(), *group.get("betas", ())
+                if (rate := group.get("lr")) is not None:  # It may be a tensor on a device.
+                    rates.append(transfers.number(rate))
         self._settings = [value for value in values if isinstance(value, (int, float))]
+        self._settings += rates
 
     def after_update(self, step: Step) -> None:
         """Two attempts at a step must have the same settings.
@@ -89,9 +94,9 @@ class Dependencies:
         Some optimizers keep their state among their settings.
         """
         if step.is_aborted:
-            self._aborted = step.window.step, self._settings
+            self._aborted = step.window.step, list(map(float, self._settings))
         elif step.counts and self._aborted:
-            if self._aborted[0] == step.window.step and self._aborted[1] != self._settings:
+            if self._aborted[0] == step.window.step and self._aborted[1] != list(map(float, self._settings)):
                 self._found.add(_SETTINGS)
             self._aborted = None
 

@@ -145,9 +145,8 @@ class LossWeigher(Watcher):
         node = cast("_MarkedNode | None", loss.grad_fn)
         if node:
             is_compiled = self._step.window.traits.measures and _compat.is_in_compiled_function()
-            node.metadata[_CROSS_ENTROPY] = _Mean(
-                denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled
-            )
+            on_host = transfers.number(denominator) if self._needs_weight() else denominator
+            node.metadata[_CROSS_ENTROPY] = _Mean(denominator, on_host, of_labels, weights is not None, is_compiled)
             self._has_terms = True
 
     def announce_backward(self, losses: Iterable[object]) -> None:
@@ -187,6 +186,11 @@ class LossWeigher(Watcher):
             return True
         return bool(assignment.exchange or assignment.push)
 
+    def _needs_weight(self) -> bool:
+        """A weight only combines gradients: those of several workers, or of several iterations."""
+        step = self._step
+        return len(step.window.iterations) > 1 or self._may_wait_for_device(step)
+
     def _has_one_denominator(self, terms: list[_Mean]) -> bool:
         if self._is_mixed:
             return False
@@ -205,7 +209,7 @@ class LossWeigher(Watcher):
             return
         if self._windows < _FIRST_WINDOWS or self._windows.bit_count() == 1 or step.window.audit.number:
             self._is_mixed = _has_other_terms(nodes) or self._is_mixed
-        self._is_weighed = self._weigh(terms)
+        self._is_weighed = self._needs_weight() and self._weigh(terms)
         if one.weight:
             self._seen.append((one, self._samples, terms, self._is_weighed))
 

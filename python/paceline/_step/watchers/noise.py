@@ -13,7 +13,7 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
 from paceline._data.division import Iteration
-from paceline._data.generators import global_states
+from paceline._data.generators import global_states, torch_state
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state import batch_norm
@@ -143,7 +143,7 @@ class NoiseWatch(Watcher):
             self._is_lone = False
         merges = window.assignment is not None and window.assignment.mode == "local"  # The result differs anyway.
         if window.trains and not merges:
-            self._states = global_states(self._devices)
+            self._states = self._read_states()
             self._first_states = self._first_states or self._states
             if self._has_drawn_between_iterations():
                 self.report_draws()
@@ -157,7 +157,7 @@ class NoiseWatch(Watcher):
         before, self._states, order = self._states, [], self._setup.order
         if not before:
             return
-        moved = {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}
+        moved = {number for number, (old, new) in enumerate(zip(before, self._read_states())) if old != new}
         if not moved and not self._has_rnn_dropout():
             return
         if isinstance(order, Order):
@@ -166,6 +166,13 @@ class NoiseWatch(Watcher):
             shares_generator = order is not None
         if shares_generator or not self._is_lone:
             self.report_draws()
+
+    def _read_states(self) -> list[object]:
+        """A lone worker needs only the generators that its order uses, and most orders use only PyTorch's."""
+        order = self._setup.order
+        if self._is_lone and isinstance(order, Order) and order.used_generators <= {0}:
+            return [torch_state()]
+        return global_states(self._devices)
 
     def _has_rnn_dropout(self) -> bool:
         """cuDNN has its own generator for an RNN's dropout. PyTorch's generator moves only once, to seed it."""

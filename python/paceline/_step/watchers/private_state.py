@@ -7,10 +7,13 @@ from collections.abc import Iterator
 import torch
 
 from paceline._state import instances
+from paceline._state.bulk import stackable
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.watchers.mismatches import Mismatch
 from paceline._step.window import Window
+
+_MAX_PAIRS = 128
 
 
 class PrivateState:
@@ -20,6 +23,7 @@ class PrivateState:
         self._setup, self._replica = setup, replica
         self._copies: list[object] | None = None  # Result of `_sample_copies` at the first window.
         self._expected: list[torch.Tensor] = []  # Result of `FlatModel.sample(2)`, for the next `compare_weights`.
+        self._pairs: list[tuple[torch.Tensor, torch.Tensor]] = []  # Expected and found samples, not yet compared.
         # These flags stay on their devices, so that no step waits.
         self._differs: dict[torch.device, torch.Tensor] = {}
 
@@ -39,10 +43,18 @@ class PrivateState:
         A wrapper such as Lookahead changes them from a state of its own.
         """
         if self._expected:
-            for old, new in zip(self._expected, self._replica.model.sample(2)):
-                differs = (old.nan_to_num() != new.to(old).nan_to_num()).any()
-                self._differs[old.device] = differs | self._differs.get(old.device, False)
+            self._pairs += [(old, new.to(old)) for old, new in zip(self._expected, self._replica.model.sample(2))]
         self._expected = []
+        if len(self._pairs) >= _MAX_PAIRS:
+            self._compare_pairs()
+
+    def _compare_pairs(self) -> None:
+        """Compares the samples of many steps at once, because each operator costs a short step time."""
+        pairs, self._pairs = self._pairs, []
+        for positions in stackable(old for old, _ in pairs):
+            old, new = map(torch.stack, zip(*(pairs[position] for position in positions)))
+            differs = (old.nan_to_num() != new.nan_to_num()).any()
+            self._differs[old.device] = differs | self._differs.get(old.device, False)
 
     def diagnostics(self, cause: Mismatch) -> Iterator[tuple[str, str]]:
         """Yields the kind and the text of each diagnostic.
@@ -71,6 +83,7 @@ class PrivateState:
                 "Use one without a wrapper, which keeps its tensors in self.state"
             )
             yield "optimizer_state", text
+        self._compare_pairs()
         if any(self._differs.values()):
             text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state the run cannot copy"
             yield "optimizer_state", text
