@@ -67,6 +67,17 @@ TEST(MainLoop, ASlowMainWorkerDoesNotOutrunItsHelpersInALaterEpoch) {
   }
 }
 
+TEST(MainLoop, AScriptThatTunesItsKernelsGetsFewSizes) {
+  for (const std::vector<double>& slowdowns : {std::vector<double>{1, 1}, {1, 2}, {3, 1}}) {
+    for (const std::uint64_t reads_ahead : {0U, 4U}) {
+      SCOPED_TRACE(cat(::testing::PrintToString(slowdowns), reads_ahead));
+      const SimResult result =
+          run_well(counting("dssp", slowdowns, {.reads_ahead = reads_ahead, .resize = seconds(5)}));
+      for (const auto& [worker, sizes] : result.part_sizes) EXPECT_LE(sizes.size(), 4U);
+    }
+  }
+}
+
 TEST(MainLoop, TrainsThePartsOfItsOnlyHelperWithoutAnotherStep) {
   for (const std::uint64_t reads_ahead : {0U, 4U}) {
     const TestScenario ended =

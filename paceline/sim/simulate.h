@@ -4,6 +4,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -55,6 +56,8 @@ struct SimResult {
   std::uint64_t regroupings = 0;     // Changes of the groups while a checked run trains.
   std::uint64_t passes_ahead = 0;    // Those of a checked run that began before their release.
   std::uint64_t merged_updates = 0;  // Updates of several pushes that have waited for the servers.
+  // Sizes of the parts that each worker's script has computed in a checked run.
+  std::map<WorkerId, std::set<std::uint64_t>> part_sizes;
   // Counts of the paths that a checked run with tables has taken, such as "partial pulls".
   std::map<std::string, std::uint64_t> table_paths;
   bool operator==(const SimResult&) const = default;

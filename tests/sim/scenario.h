@@ -72,6 +72,7 @@ struct ScriptOptions {
   std::uint64_t positions = 1;  // Of a batch, as in core::BatchSplit. An epoch has a multiple.
   bool may_count = false;       // As in core::BatchSplit.
   double fixed_share = 1;       // Of a whole batch's time, which a part of any size costs.
+  Duration resize{};            // Extra time of a worker's first pass of each size.
 
   // Returns the first position that no script trains.
   std::uint64_t end(std::uint64_t epoch_size) const {

@@ -28,7 +28,10 @@ std::map<WorkerId, double> shares_of(const std::map<WorkerId, Pace>& paces) {
 }
 
 void StepCosts::released(const PushId& push, Time now) {
-  workers_[push.worker].open[push.step % 2] = OpenStep{push, now};
+  Worker& worker = workers_[push.worker];
+  const std::optional<OpenStep>& before = worker.open[(push.step + 1) % 2];
+  if (before && !before->pushed) worker.resizes.miss();  // The run has cancelled that step.
+  worker.open[push.step % 2] = OpenStep{push, now};
 }
 
 StepCosts::OpenStep* StepCosts::find(const PushId& push) {
@@ -64,7 +67,8 @@ std::optional<double> StepCosts::close_if_complete(const OpenStep& step) {
   const double exchange = seconds_beside(step.held_back.value_or(*step.pass));
   Worker& worker = workers_[push.worker];
   const double share = step.held_back ? step.share / step.gradients : step.share;
-  add(worker, {share, to_seconds(*step.pass) / step.gradients, exchange});
+  const Timing timing{share, to_seconds(*step.pass) / step.gradients, exchange};
+  if (worker.resizes.observe(share, timing.pass)) add(worker, timing);
   if (step.held_back) worker.gaps.push_back(seconds_beside(*step.pass) / step.gradients);
   if (worker.gaps.size() > kRememberedSteps) worker.gaps.pop_front();
   worker.open[push.step % 2].reset();
@@ -85,6 +89,14 @@ double StepCosts::seconds_since(const PushId& push, Time now) const {
   if (worker == workers_.end()) return 0;
   const std::optional<OpenStep>& step = worker->second.open[push.step % 2];
   return step && step->push == push ? to_seconds(now - step->released) : 0;
+}
+
+ResizeCost StepCosts::resize_cost() const {
+  const auto rank = [](const auto& entry) {
+    return std::pair(entry.second.resizes.measurements(), entry.second.resizes.seconds());
+  };
+  const auto best = std::ranges::max_element(workers_, {}, rank);
+  return best == workers_.end() ? ResizeCost{} : best->second.resizes;
 }
 
 std::map<WorkerId, Pace> StepCosts::paces_of(std::span<const WorkerId> workers) const {
@@ -126,7 +138,7 @@ std::optional<Pace> StepCosts::pace_of(WorkerId id) const {
   const double latest = last.pass / (fixed + (1 - fixed) * last.share);
   const bool has_changed = latest > kClearChange * cost.batch || kClearChange * latest < cost.batch;
   const double whole = has_changed ? std::min(latest, kMaxSlowdown * cost.batch) : cost.batch;
-  const auto& [open, recent, fixed_shares, gaps, passes] = worker->second;
+  const auto& [open, recent, fixed_shares, gaps, passes, resizes] = worker->second;
   if (passes == 0) return Pace{cost.exchange + fixed * whole, (1 - fixed) * whole, whole};
   const double gap = gaps.empty() ? 0 : median_of(gaps, std::identity{});
   return Pace{.overhead = gap + fixed * whole,

@@ -7,6 +7,7 @@
 #include <span>
 
 #include "paceline/core/run_stats.h"
+#include "paceline/parameter_server/coordinator/resize_cost.h"
 
 namespace paceline::parameter_server {
 
@@ -31,7 +32,7 @@ std::map<WorkerId, double> shares_of(const std::map<WorkerId, Pace>& paces);
 // A step lasts from its release to its complete push. The worker times the pass, and the rest is
 // the *exchange*. The fixed share of a pass comes from two consecutive passes of different sizes,
 // because a worker's speed may change between passes that are further apart. Medians keep out
-// warm-ups, validations and stalls.
+// warm-ups, validations and stalls. A pass does not count if its new size has made it slow.
 class StepCosts {
  public:
   explicit StepCosts(core::RunStats& stats) : stats_(stats) {}  // `stats` outlives the costs.
@@ -52,6 +53,8 @@ class StepCosts {
   // A worker without a measurement gets the mean pace of the others.
   std::map<WorkerId, Pace> paces_of(std::span<const WorkerId> workers) const;
   double seconds_since(const PushId& push, Time now) const;  // Since its release, or 0.
+  bool is_measured(WorkerId worker) const { return pace_of(worker).has_value(); }
+  ResizeCost resize_cost() const;  // That of the worker which has measured it most often.
 
  private:
   struct OpenStep {
@@ -74,6 +77,7 @@ class StepCosts {
     std::deque<double> fixed_shares;
     std::deque<double> gaps;  // Seconds between two passes while it computes ahead.
     std::uint64_t passes = 0;
+    ResizeCost resizes;
   };
 
   OpenStep* find(const PushId& push);

@@ -46,4 +46,28 @@ TEST_F(StepCostsTest, ThePaceFollowsAClearChangeAtOnceButNotAStall) {
   }
 }
 
+TEST_F(StepCostsTest, TheFirstPassOfASizeGivesTheCostOfThatSizeAndNotThePace) {
+  measure();
+  EXPECT_EQ(costs_.resize_cost().measurements(), 1U);
+  EXPECT_EQ(costs_.resize_cost().seconds(), 0);
+  for (const double share : {0.125, 0.375}) step(share, 10);
+  EXPECT_NEAR(pace_of({0}).whole_pass, 1, 1e-6);
+  EXPECT_NEAR(costs_.resize_cost().seconds(), 4.75 - 0.7, 1e-6);
+}
+
+TEST_F(StepCostsTest, SizesAreFreeAgainAfterACompilationForDynamicShapes) {
+  for (const double share : {0.5, 0.5}) step(share);
+  step(0.25, 100);
+  EXPECT_GT(costs_.resize_cost().seconds(), 50);
+  step(0.75);
+  EXPECT_EQ(costs_.resize_cost().seconds(), 0);
+}
+
+TEST_F(StepCostsTest, ACancelledPassMayHavePaidForTheSizeOfTheNextOne) {
+  for (const double share : {0.5, 0.5}) step(share);
+  costs_.released({{0}, 1, next_step_++}, Time{});
+  step(0.25);
+  EXPECT_EQ(costs_.resize_cost().measurements(), 0U);
+}
+
 }  // namespace paceline::parameter_server::step_costs_test

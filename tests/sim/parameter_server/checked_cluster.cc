@@ -223,7 +223,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   Duration draw_compute_time(Pid pid) override {
     const Step step = batches_begun(node_of(pid).index);
     const Duration took =
-        std::chrono::round<Duration>(Cluster::draw_compute_time(pid) * share_of_time(pid));
+        std::chrono::round<Duration>(Cluster::draw_compute_time(pid) * share_of_time(pid)) +
+        resize_time(pid);
     std::erase_if(waiting_faults_, [&](const Fault* fault) {
       if (fault->node != node_of(pid) || fault->step != step) return false;
       world_.plan(world_.now() + took / 2, [this, fault] { inject(*fault); });
@@ -238,6 +239,14 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     const double fixed = test_.script->fixed_share;
     return fixed + (1 - fixed) * static_cast<double>(processes_[pid].thread.job->count) /
                        static_cast<double>(test_.script->positions);
+  }
+
+  // A script may tune or compile its kernels in the first pass of a size.
+  Duration resize_time(Pid pid) {
+    if (!test_.script) return {};
+    const std::uint64_t size = processes_[pid].thread.job->count;
+    const bool is_new = result_.part_sizes[{node_of(pid).index}].insert(size).second;
+    return is_new ? test_.script->resize : Duration{};
   }
 
   void finish_compute(Pid pid, std::uint32_t serial) override {

@@ -16,6 +16,8 @@ constexpr double kToleratedWait = 0.25;
 // A helper that is too slow for every batch gets a part after this number of its steps, because
 // its speed may have changed.
 constexpr double kIdleSteps = 16;
+// Largest fraction of the training time that the second trial of a new size may cost.
+constexpr double kTrialShare = 0.1;
 
 double last_of(const std::map<std::uint64_t, double>& times) {
   double last = 0;
@@ -53,6 +55,12 @@ void PartPlanner::leased(WorkerId worker, protocol::Range part) {
   helper.next_batch = std::max(helper.next_batch, part.begin / positions()) + 1;
   helper.epoch_end = parts_.ledger.samples();
   ++helper.parts;
+  helper.sizes.insert(part.count);
+  if (std::exchange(helper.size, part.count) != part.count) {
+    helper.repeats = 0;
+    helper.first_batch = part.begin / positions();
+  }
+  ++helper.repeats;
 }
 
 // ---- the main worker ----
@@ -108,7 +116,7 @@ std::vector<Batch> PartPlanner::stranded() const {
 // ---- the helpers ----
 
 std::optional<protocol::Range> PartPlanner::next_hole(WorkerId helper, const Team& team) const {
-  const std::uint64_t own = rounded(team.shares.at(helper), team);
+  const std::uint64_t own = affordable(helper, rounded(team.shares.at(helper), team), team);
   for (const Batch& hole : holes(first_unleased_batch())) {
     const std::uint64_t batch = hole.begin / positions();
     const auto will_help = [&](WorkerId other) { return will_reach(other, batch); };
@@ -124,7 +132,7 @@ std::optional<protocol::Range> PartPlanner::next_hole(WorkerId helper, const Tea
 
 std::optional<protocol::Range> PartPlanner::next_ahead(WorkerId helper, const Team& team) const {
   const WorkerId main = parts_.main.worker();
-  const Helper state = state_of(helper);
+  const Helper& state = state_of(helper);
   const std::uint64_t queued =
       parts_.roster.reads_ahead(helper) + parts_.leases[helper].passes_ahead;
   const std::uint64_t limit = std::min(end_batch(), main_batch() + kMaxLead + queued + 1);
@@ -158,7 +166,8 @@ std::optional<protocol::Range> PartPlanner::next_ahead(WorkerId helper, const Te
     const double fade = fade_of(end_batch() - batch);
     const double slack = main_begins - done - fade * team.paces.at(helper).hidden_exchange;
     const double growth = growth_for(slack / team.batch_seconds, fade);
-    const std::uint64_t wanted = rounded(share * (1 + team.shares.at(main) * growth), team);
+    const std::uint64_t wanted =
+        affordable(helper, rounded(share * (1 + team.shares.at(main) * growth), team), team);
     const std::uint64_t count = std::min(wanted, head - team.grain);
     if (2 * count < wanted && batch + 1 < limit) continue;
     late = {batch * positions() + head - count, count};
@@ -176,6 +185,44 @@ double PartPlanner::share_for(WorkerId helper, const Team& team) const {
   const double share = team.shares.at(helper);
   const bool can_halve = share <= 2 * team.shares.at(parts_.main.worker());
   return can_halve && (number == 4 || number == 32) ? share / 2 : share;
+}
+
+// Returns `wanted` if a new size costs the script nothing. Otherwise the helper keeps its size, or
+// changes to its steady share. Each change also gives the main worker a new size.
+std::uint64_t PartPlanner::affordable(WorkerId helper, std::uint64_t wanted,
+                                      const Team& team) const {
+  const ResizeCost cost = parts_.costs.resize_cost();
+  if (cost.measurements() > 0 && cost.seconds() == 0) return wanted;
+  const Helper& state = state_of(helper);
+  const std::uint64_t steady = rounded(team.shares.at(helper), team);
+  if (state.parts == 0) return steady;
+  if (!parts_.costs.is_measured(helper)) return state.size;
+  if (parts_.costs.is_measured(parts_.main.worker()) && pays_to_resize(state, steady, team))
+    return steady;
+  // One helper at a time tries another size, until the cost has two measurements.
+  const double kept = team.batch_seconds * static_cast<double>(state.repeats);
+  const bool is_trial_due = cost.measurements() <= 1 && cost.seconds() <= kTrialShare * kept;
+  const auto is_trying = [&](WorkerId other) { return is_size_untimed(state_of(other)); };
+  return is_trial_due && std::ranges::none_of(team.helpers, is_trying) ? wanted : state.size;
+}
+
+// A change pays when the present size has lost as much time as the new one would cost. A single
+// measurement is not enough to wait for that, because later sizes may be free.
+bool PartPlanner::pays_to_resize(const Helper& state, std::uint64_t size, const Team& team) const {
+  const ResizeCost cost = parts_.costs.resize_cost();
+  const auto [smaller, larger] = std::minmax(size, state.size);
+  if (smaller == larger) return false;
+  if (state.sizes.contains(size)) return cost.measurements() > 0;
+  const bool is_far = 2 * larger >= 3 * smaller;
+  if (cost.measurements() <= 1) return is_far || !is_size_untimed(state);
+  const double error = static_cast<double>(larger - smaller) / static_cast<double>(positions());
+  return error * team.batch_seconds * static_cast<double>(state.repeats) >= cost.seconds();
+}
+
+// Says whether the helper has changed its size, and the main worker may not have timed its own new
+// size yet. The helper's first part of that size is often late, so the second one counts.
+bool PartPlanner::is_size_untimed(const Helper& state) const {
+  return state.sizes.size() > 1 && main_batch() <= state.first_batch + 2;
 }
 
 // ---- the workers ----
@@ -206,14 +253,15 @@ std::vector<WorkerId> PartPlanner::helpers() const {
   return found;
 }
 
-PartPlanner::Helper PartPlanner::state_of(WorkerId helper) const {
+const PartPlanner::Helper& PartPlanner::state_of(WorkerId helper) const {
+  static const Helper kNew;
   const auto found = helpers_.find(helper);
-  return found == helpers_.end() ? Helper{} : found->second;
+  return found == helpers_.end() ? kNew : found->second;
 }
 
 // A helper that is drained in the middle of an epoch has found no batch for itself.
 bool PartPlanner::will_reach(WorkerId helper, std::uint64_t batch) const {
-  const Helper state = state_of(helper);
+  const Helper& state = state_of(helper);
   const bool is_idle =
       parts_.slots[helper] == SlotState::Drained && state.epoch_end == parts_.ledger.samples();
   return state.next_batch <= batch && !is_idle;

@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <set>
 #include <vector>
 
 #include "paceline/parameter_server/coordinator/membership/worker_slots.h"
@@ -20,6 +21,8 @@
 //               computes   applied              computing
 //
 // A *hole* is a free range in a batch of which the main worker has its part already.
+//
+// The sizes change from batch to batch only if a new size costs the script nothing (ResizeCost).
 namespace paceline::parameter_server {
 
 // Chooses each worker's next part of a script's batches.
@@ -62,6 +65,10 @@ class PartPlanner {
     std::uint64_t next_batch = 0;  // First batch of which it may get a part.
     std::uint64_t epoch_end = 0;   // End of the epoch of its last part.
     std::uint64_t parts = 0;
+    std::uint64_t size = 0;         // Size of its last part.
+    std::uint64_t repeats = 0;      // Number of its last parts that have had this size.
+    std::uint64_t first_batch = 0;  // Batch of the first of these parts.
+    std::set<std::uint64_t> sizes;
   };
   // The measured speeds of the workers that train now.
   struct Team {
@@ -76,10 +83,13 @@ class PartPlanner {
   std::optional<protocol::Range> next_hole(WorkerId helper, const Team& team) const;
   std::optional<protocol::Range> next_ahead(WorkerId helper, const Team& team) const;
   double share_for(WorkerId helper, const Team& team) const;
+  std::uint64_t affordable(WorkerId helper, std::uint64_t wanted, const Team& team) const;
+  bool pays_to_resize(const Helper& state, std::uint64_t size, const Team& team) const;
+  bool is_size_untimed(const Helper& state) const;
 
   Team team() const;
   std::vector<WorkerId> helpers() const;
-  Helper state_of(WorkerId helper) const;
+  const Helper& state_of(WorkerId helper) const;
   bool will_reach(WorkerId helper, std::uint64_t batch) const;
   std::uint64_t rounded(double share, const Team& team) const;
   double seconds_for(WorkerId worker, std::uint64_t count, const Team& team) const;
