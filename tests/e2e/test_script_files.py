@@ -1,7 +1,9 @@
 """The result of a run is the main worker's model, whatever the other workers have saved."""
 
 import pytest
+import torch
 from conftest import run_script
+from open_runs import OpenRun
 
 NUMBERED_FOLDER = """
 import pathlib, paceline, torch
@@ -56,6 +58,33 @@ def test_the_run_renames_stale_files_and_copies_in_other_folders(tmp_path):
     assert renamed == ["train/best.pt.worker1", "train/idle.pt.worker1"], done.stderr
     assert "The result is train-2/best.pt, not train/best.pt. With --main-first" in done.stderr
     assert done.returncode != 0 and "the script did not train through Paceline" in done.stderr
+
+
+# The other host saves after the main worker. The training cannot begin before that, because it needs both hosts.
+SHARED_DISK = """
+import pathlib, sys, time, paceline, torch
+
+disk = pathlib.Path(sys.argv[1])
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(32, 2), 8))
+while paceline.rank() and not (disk / "saved-0").exists():
+    time.sleep(0.01)
+torch.save(paceline.rank(), disk / "by-path.pt")
+with open(disk / "opened.pt", "wb") as file:
+    torch.save(paceline.rank(), file)
+torch.save(paceline.rank(), disk / f"saved-{paceline.rank()}")
+for batch in loader:
+    model(batch).mean().backward()
+    optimizer.step()
+"""
+
+
+def test_another_host_leaves_the_main_workers_files_on_a_shared_disk(hosts, tmp_path):
+    run = OpenRun(hosts, tmp_path, "--min-machines", 2, script=SHARED_DISK, floor=1)
+    run.join(1)
+    assert run.exit_codes(0, 1) == [0, 0]
+    assert [torch.load(tmp_path / name) for name in ("by-path.pt", "opened.pt", "saved-1")] == [0, 0, 1]
 
 
 SAFETENSORS = """

@@ -1,7 +1,9 @@
 """Workers that save to one path, in every order of their operations."""
 
+import errno
 import io
 import itertools
+import json
 import os
 import pathlib
 import shutil
@@ -11,7 +13,7 @@ import torch
 from paceline._adapters import accelerator
 from paceline._base import environment, saved_folders
 from paceline._base.environment import Settings
-from paceline._patches import old_files
+from paceline._patches import claims, old_files
 from paceline._base import saving
 from paceline._patches.files import SharedFiles
 from paceline._base.saving import AFTER_LOOP, LoopPosition, StatusBoard
@@ -35,6 +37,32 @@ def start(folder, **options):
     old_files.of_worker.cache_clear()
     words = memoryview(bytearray(StatusBoard.BYTES)).cast("q")
     return [worker(folder, StatusBoard(words, is_main), **options) for is_main in (True, False)]
+
+
+@pytest.fixture(params=["attributes", "no attributes"])
+def machine(request, tmp_path, monkeypatch):
+    """Starts a worker on a machine with its own run folder. All machines share the disk `tmp_path / "disk"`."""
+
+    def refuse(*_):
+        raise OSError(errno.ENOTSUP, "not supported")
+
+    def start_on(name, is_main, run_id="run"):
+        monkeypatch.setenv("PACELINE_NAME", name)
+        (folder := tmp_path / f"host-{next(numbers)}").mkdir()
+        words = memoryview(bytearray(StatusBoard.BYTES)).cast("q")
+        return worker(folder, StatusBoard(words, is_main, sleep=pytest.fail), local=0, run_id=run_id)
+
+    if request.param == "no attributes":
+        monkeypatch.setattr(os, "setxattr", refuse)
+    numbers = itertools.count()
+    (tmp_path / "disk").mkdir()
+    return start_on
+
+
+def write_map(folder, own, addresses):
+    """Each host has one worker, and the first host has the main one."""
+    hosts = [{"id": i, "address": address, "first_worker": i, "workers": 1} for i, address in enumerate(addresses)]
+    write(json.dumps({"self": own, "main_worker": 0, "hosts": hosts}), folder / "map.json")
 
 
 def rotate(files, folder, text, temporary):
@@ -79,15 +107,103 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
             assert len(list(folder.iterdir())) == 4 + 2 * epoch, turns
 
 
-def test_workers_that_open_one_file_leave_it_whole_and_warn(tmp_path, caplog):
-    (main, other), path = start(tmp_path), tmp_path / "tmp"
-    with open(path, "wb") as first, open(path, "wb") as second:
-        main.save(torch.save, "long" * 999, first)
-        main.move(os.replace, path, tmp_path / "model")
-        assert not caplog.text
-        other.save(torch.save, "short", second)
-        other.move(os.replace, path, tmp_path / "model")
-    assert torch.load(tmp_path / "model") == "short" and "Give torch.save the path" in caplog.text
+@pytest.mark.repetitive
+@pytest.mark.parametrize("temporary", ["tmp", "tmp-{}"])
+def test_the_files_of_the_main_worker_stay_on_a_disk_that_machines_share(tmp_path, machine, temporary):
+    workers = machine("a", True), machine("b", False)
+    for number, turns in enumerate(itertools.combinations(range(8), 4)):
+        (folder := tmp_path / "disk" / str(number)).mkdir()
+        for epoch in range(2):
+            names = f"main{epoch}", f"other{epoch}"
+            main, other = (rotate(files, folder, name, temporary.format(name)) for files, name in zip(workers, names))
+            for turn in range(8):
+                next(main if turn in turns else other)
+            list(itertools.chain(main, other))
+            found = [(folder / name).read_text() for name in ("last", "best", *names)]
+            assert found == [names[0], names[0], *names], turns
+            assert len(list(folder.glob("[!.]*"))) == 4 + 2 * epoch, turns
+
+
+def test_a_machine_that_joins_later_neither_replaces_nor_removes_the_main_workers_file(tmp_path, machine):
+    machine("a", True).save(write, "main", path := tmp_path / "disk/model")
+    late = machine("b", False)
+    late.save(write, "late", path)
+    late.remove(os.unlink, path)
+    assert path.read_text() == "main"
+
+
+@pytest.mark.parametrize("name, run_id", [("b", "next run"), ("a", "run")])
+def test_a_claim_binds_neither_another_run_nor_a_former_main_machine(tmp_path, machine, name, run_id):
+    machine("a", True).save(write, "old", path := tmp_path / "disk/model")
+    machine(name, False, run_id).save(write, "new", path)
+    assert path.read_text() == "new"
+
+
+def test_two_hosts_may_have_one_name(tmp_path, machine):
+    path = tmp_path / "disk/model"
+    for number, text in enumerate(["main", "other"]):
+        files = machine("a", text == "main")
+        write_map(tmp_path / f"host-{number}", number, ["10.0.0.1:7077", "10.0.0.2:7077"])
+        files.save(write, text, path)
+    assert path.read_text() == "main"
+
+
+def test_a_run_on_one_machine_adds_no_file_to_the_scripts_folder(tmp_path, machine):
+    main = machine("a", True)
+    write_map(tmp_path / "host-0", 0, ["127.0.0.1:37727"])
+    main.save(write, "main", tmp_path / "disk/model")
+    assert os.listdir(tmp_path / "disk") == ["model"]
+
+
+def test_the_main_worker_cannot_save_between_another_machines_check_and_its_write(tmp_path, machine, monkeypatch):
+    def replace_while_main_saves(source, target):
+        monkeypatch.setattr(saving, "replace", os.replace)
+        monkeypatch.setattr(claims.time, "sleep", lambda _: pytest.fail("it waits"))
+        with pytest.raises(pytest.fail.Exception, match="it waits"):
+            main.save(write, "main", target)
+        os.replace(source, target)
+
+    main, other = machine("a", True), machine("b", False)
+    monkeypatch.setattr(saving, "replace", replace_while_main_saves)
+    other.save(write, "other", tmp_path / "disk/model")
+
+
+def test_a_killed_worker_leaves_no_lasting_lock(tmp_path, monkeypatch):
+    monkeypatch.setattr(claims, "_LOCK_SECONDS", 0.0)
+    (tmp_path / ".paceline-lock").mkdir()
+    start(tmp_path)[0].save(write, "main", tmp_path / "model")
+    assert (tmp_path / "model").read_text() == "main" and not list(tmp_path.glob(".*"))
+
+
+def test_workers_that_open_one_file_leave_the_main_workers_content(tmp_path, machine, monkeypatch):
+    def save(files, text):
+        with files.open(open, path, "wb") as file:
+            yield file.write(b"header")
+            yield files.save(torch.save, text, file)
+            file.write(b"end")
+        yield
+
+    monkeypatch.setattr("paceline._patches.files._is_in_use", lambda _: False)  # Both workers are in this process.
+    torch.save("main", alone := io.BytesIO())
+    main, other = machine("a", True), machine("b", False)
+    for number, turns in enumerate(itertools.combinations(range(6), 3)):
+        path = tmp_path / f"disk/{number}"
+        for _ in range(2):
+            first, second = save(main, "main"), save(other, "other" * 99)
+            for turn in range(6):
+                next(first if turn in turns else second)
+            assert path.read_bytes() == b"header" + alone.getvalue() + b"end", turns
+
+
+def test_an_open_file_keeps_all_that_the_script_writes_into_it(tmp_path):
+    (main, _), path = start(tmp_path), tmp_path / "model"
+    with open(path, "wb") as file, io.BytesIO() as alone:
+        for value in range(2):
+            file.write(header := b"long" * 9999)
+            main.save(torch.save, value, file)
+            alone.write(header)
+            torch.save(value, alone)
+        assert path.read_bytes() == alone.getvalue()
 
 
 @pytest.mark.parametrize("options", [{}, {"is_resumed": True}, {"rank": 2, "local": 2, "is_main": True}, {"rank": 2}])

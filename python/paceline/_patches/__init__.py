@@ -104,7 +104,7 @@ SAVE = Patch(
     "torch",
     "torch",
     "save",
-    "The workers of a machine may save to one path, and a resumed script may replace a better file.",
+    "All workers may save to one path, and a resumed script may replace a better file.",
 )
 SAFETENSORS = Patch(
     "torch", "safetensors.torch", "save_file", "A resumed script would replace the files of the epochs that it passes."
@@ -176,6 +176,7 @@ FILES = Patch(
 COPY = Patch(
     "python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one."
 )
+OPEN = Patch("python", "builtins, io and pathlib.Path", "open", "A worker would empty the main worker's file.")
 
 # ---- during an audit ----
 

@@ -1,15 +1,17 @@
 """Lets all workers call `torch.save` with one path, and then rename, link, copy or remove that file.
 
-The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main
-worker's file alone, and waits until the main worker has done the same thing. It writes all other paths as the script
-asks, and notes them in `saved_files`.
+The main worker claims each path that it writes: with a marker in the run's folder for the workers of its machine, and
+through `claims` for other machines that share the disk. Another worker leaves the main worker's file alone. On the
+same machine it also waits until the main worker has done the same thing. It writes all other paths as the script asks,
+and notes them in `saved_files`.
 
 A new file takes the place of the old one, because any other worker may be reading it, also from another machine. A
-file that the script has open, or that cannot be replaced, is written in place.
+file that the script needs under another descriptor, or that cannot be replaced, is written in place.
 """
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import functools
 import io
@@ -17,6 +19,8 @@ import os
 import pathlib
 import re
 import shutil
+import sys
+import tempfile
 from collections.abc import Callable, Iterator
 
 import torch
@@ -24,13 +28,10 @@ import torch
 from paceline import _patches
 from paceline._base import saved_files, saved_folders, saving
 from paceline._base.environment import Settings
-from paceline._base.process import logger
-from paceline._patches import old_files
+from paceline._patches import claims, old_files
 from paceline.errors import Refused
 
 _Function = Callable[..., object]
-_LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
-_WRITE_SECONDS = 600.0
 _MAX_LINKS = 40
 _ARCHIVE = re.compile(rb"PK\x03\x04.{26}[^/]*/data\.pkl", re.DOTALL)  # The start of what `torch.save` writes.
 
@@ -67,7 +68,7 @@ class SharedFiles:
         self._settings, self._is_trained = settings, is_trained
         self._folder, self._board, self._position = settings.folder_now, board, position
         self._old = old_files.of_worker(settings)
-        self._has_warned = False
+        self._claims = claims.Claims(settings)
         self._process = os.getpid()
         self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
         self._follow_saved_files: Callable[[], None] = lambda: None
@@ -97,6 +98,26 @@ class SharedFiles:
         for patch, module in ((_patches.FILES, os), (_patches.COPY, shutil)):
             for name in patch.names.split():
                 patch.replace(module, name, _Wrapped(getattr(module, name), wrappers[name], module.__name__))
+        wrapped_open = _Wrapped(io.open, self.open, "io")
+        for owner in (builtins, io):
+            _patches.OPEN.replace(owner, "open", wrapped_open)
+        if sys.version_info < (3, 11):  # Its pathlib has a reference of its own to `io.open`.
+            _patches.OPEN.replace(pathlib.Path, "open", lambda *args, **kwargs: builtins.open(*args, **kwargs))
+
+    def open(self, original: _Function, file: object, mode: str = "r", *args: object, **kwargs: object) -> object:
+        """A script may open a file for `torch.save`. That must not empty the main worker's file."""
+        if mode == "wb" and not kwargs.get("opener") and _name_of(file):
+            kwargs["opener"] = self._open_unless_foreign
+        return original(file, mode, *args, **kwargs)
+
+    def _open_unless_foreign(self, path: str, flags: int) -> int:
+        """Needs no lock: if the main worker saves after the check, the descriptor belongs to the replaced file."""
+        descriptor = os.open(path, flags & ~os.O_TRUNC, 0o666)
+        name = os.path.realpath(os.fsdecode(path))
+        if self._is_foreign(name) and saving.has_content(name):
+            _detach(descriptor)
+        os.ftruncate(descriptor, 0)
+        return descriptor
 
     def save(self, original: _Function, obj: object, f: object, *args: object, **kwargs: object) -> None:
         saved_folders.note_file(f)
@@ -106,7 +127,7 @@ class SharedFiles:
             return
         if isinstance(f, io.BufferedWriter) and f.mode == "wb":
             if name := _name_of(f.name):
-                self._write_open(name, f, lambda: original(obj, f, *args, **kwargs))
+                self._write_open(os.path.realpath(name), f, lambda: original(obj, f, *args, **kwargs))
                 return
         original(obj, f, *args, **kwargs)
 
@@ -125,7 +146,8 @@ class SharedFiles:
         if not name:
             return original(src, dst, **kwargs)
         saved_folders.note_file(name)
-        self._write(_follow_own_links(name), source, lambda part: original(src, part, **kwargs))
+        with self._as_follower():
+            self._write(_follow_own_links(name), source, lambda part: original(src, part, **kwargs))
         return dst
 
     def move(self, original: _Function, src: object, dst: object, **kwargs: object) -> None:
@@ -134,7 +156,7 @@ class SharedFiles:
             original(src, dst, **kwargs)
             return
         saved_folders.note_file(name)
-        with self._in_turn(name, source), self._locked():
+        with self._as_follower(), self._in_turn(name, source), claims.locked(name, source):
             # Another worker has moved it.
             if self._is_foreign(source) or (not os.path.exists(source) and os.path.exists(name)):
                 return
@@ -150,7 +172,7 @@ class SharedFiles:
         """
         name = _name_of(path) if self._known else ""
         if name and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
-            with self._locked(), contextlib.suppress(FileNotFoundError):
+            with claims.locked(name), contextlib.suppress(FileNotFoundError):
                 if not self._is_foreign(name):
                     self._old.keep(name)
                     original(path, **kwargs)
@@ -164,24 +186,29 @@ class SharedFiles:
         source = _name_of(src)
         return (source, _name_of(dst)) if source in self._known else ("", "")
 
-    def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
-        """Each worker has emptied the file by opening it.
+    def _as_follower(self) -> contextlib.AbstractContextManager[None]:
+        """The main worker of another machine may move or remove a shared file at any time."""
+        return contextlib.nullcontext() if self._leads() else contextlib.suppress(FileNotFoundError)
 
-        They write one after another, so the last one leaves a whole file.
-        """
-        self._old.warn_of_loss(name)
-        with self._in_turn(name, name), saving.locked(self._marker("lock of open files"), _WRITE_SECONDS):
+    def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
+        """Other workers may have opened the same file. So the descriptor moves to a new file, which replaces it."""
+        descriptor = file.fileno()
+        size = os.lseek(descriptor, 0, os.SEEK_CUR)
+        if size and self._known.get(name) and saving.identity(descriptor) == saving.identity(name):
+            write()  # The script adds to the file that it has saved.
+            return file.flush()
+        start = pathlib.Path(f"/proc/self/fd/{descriptor}").read_bytes() if size else b""
+
+        def write_to(part: str) -> None:
+            with io.FileIO(part, "w") as new:
+                os.dup2(new.fileno(), descriptor, inheritable=False)
+                new.write(start)
             write()
-            file.truncate()
-            self._known[name] = saving.identity(file.fileno())
-            self._note_writer(name)
-        if not self._leads() and self._marker(name).exists() and not self._has_warned:
-            self._has_warned = True
-            text = (
-                "paceline: several workers open %s for torch.save, so it may not be the main worker's file. "
-                "Give torch.save the path"
-            )
-            logger.warning(text, name)
+            file.flush()
+
+        self._old.warn_of_loss(name)
+        _detach(descriptor)
+        self._write(name, name, write_to)
 
     def _write(self, name: str, source: str, write: Callable[[str], object]) -> None:
         with self._in_turn(name, source):
@@ -189,6 +216,7 @@ class SharedFiles:
                 return
             if _is_in_use(name):
                 self._old.keep(name, saving.copy)
+                self._claim(name, name)
                 write(name)
                 return self._note_written(name)
             with saving.draft(name) as part:
@@ -196,14 +224,19 @@ class SharedFiles:
                 with contextlib.suppress(OSError):
                     if os.lstat(name).st_uid == os.stat(part).st_uid:  # Another user must not choose the mode.
                         shutil.copymode(name, part)
-                with self._locked():
+                with claims.locked(name):
                     if not self._is_kept(name):
                         self._publish(part, name)
 
     def _publish(self, source: str, name: str) -> None:
         self._old.keep(name)
+        self._claim(source, name)
         saving.replace(source, name)
         self._note_written(name)
+
+    def _claim(self, file: str, name: str) -> None:
+        if self._leads():
+            self._claims.add(file, name)
 
     def _note_written(self, name: str) -> None:
         self._known[name] = saving.identity(name)
@@ -235,7 +268,7 @@ class SharedFiles:
         self._known.setdefault(name, None)
         stamp = board.stamp(name, position)
         if leads := self._leads():
-            with self._locked(), contextlib.suppress(OSError):
+            with claims.locked(name), contextlib.suppress(OSError):
                 self._marker(name).touch()
         elif (
             self._marker(name).exists()
@@ -258,7 +291,8 @@ class SharedFiles:
 
     def _is_foreign(self, name: str) -> bool:
         """Says whether the path is the main worker's, and has no file of this worker."""
-        return not self._is_own(name) and not self._leads() and self._marker(name).exists()
+        is_claimed = self._marker(name).exists() or self._claims.has(name)
+        return is_claimed and not self._is_own(name) and not self._leads()
 
     def _is_own(self, name: str) -> bool:
         identity = saving.identity(name)
@@ -281,11 +315,11 @@ class SharedFiles:
     def _marker(self, name: str) -> pathlib.Path:
         return saving.marker(self._folder(), name)
 
-    def _locked(self) -> contextlib.AbstractContextManager[None]:
-        """Takes a lock, so that the main worker cannot claim a path after another worker has checked its marker and
-        before it writes.
-        """
-        return saving.locked(self._marker("lock"), _LOCK_SECONDS)
+
+def _detach(descriptor: int) -> None:
+    """Points the descriptor to a file without a name, so that its writes reach nobody."""
+    with tempfile.TemporaryFile() as unused:
+        os.dup2(unused.fileno(), descriptor, inheritable=False)
 
 
 def _is_in_use(name: str) -> bool:
