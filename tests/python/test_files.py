@@ -183,7 +183,7 @@ def test_workers_that_open_one_file_leave_the_main_workers_content(tmp_path, mac
             file.write(b"end")
         yield
 
-    monkeypatch.setattr("paceline._patches.files._is_in_use", lambda _: False)  # Both workers are in this process.
+    monkeypatch.setattr("paceline._patches.files.is_in_use", lambda _: False)  # Both workers are in this process.
     torch.save("main", alone := io.BytesIO())
     main, other = machine("a", True), machine("b", False)
     for number, turns in enumerate(itertools.combinations(range(6), 3)):

@@ -13,6 +13,7 @@ import dataclasses
 import fcntl
 import functools
 import hashlib
+import io
 import mmap
 import os
 import pathlib
@@ -35,6 +36,7 @@ _POLL = 0.005  # in seconds
 # Seconds after which a waiting main worker must be waiting for this worker, or be idle. After a loop it may be
 # getting the model.
 _TIMEOUT_IN_LOOP, _TIMEOUT_AFTER_LOOP = 1.0, 10.0
+_DRAFT_PREFIX = ".paceline-"
 _ELSEWHERE = -1
 _SLOTS = 509  # Paths that share a slot cost only a longer wait.
 
@@ -50,9 +52,13 @@ class LoopPosition(NamedTuple):
 def draft(path: str | pathlib.Path) -> Iterator[str]:
     """Yields a free name on the path's disk. No other user can open a file of that name, or put a link there."""
     with tempfile.TemporaryDirectory(
-        ".part", ".paceline-", os.path.dirname(path) or ".", ignore_cleanup_errors=True
+        ".part", _DRAFT_PREFIX, os.path.dirname(path) or ".", ignore_cleanup_errors=True
     ) as folder:
         yield os.path.join(folder, os.path.basename(path))  # `torch.save` writes the name into the file.
+
+
+def is_draft(path: str) -> bool:
+    return pathlib.Path(path).parent.name.startswith(_DRAFT_PREFIX)
 
 
 def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
@@ -60,15 +66,15 @@ def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
     with draft(path) as part:
         torch.serialization.save(obj, part)  # `files` has wrapped torch.save.
         if replaces:
-            os.replace(part, path)
+            replace(part, path)
         else:
             with contextlib.suppress(OSError):  # The main worker was first, or the file system has no links.
-                os.link(part, path)
+                link(part, path)
 
 
 def copy(source: str, target: str) -> None:
     """Does what `shutil.copy` does without the wrappers of `files`."""
-    with open(source, "rb") as old, open(target, "xb") as new:
+    with io.FileIO(source) as old, open(target, "xb") as new:
         shutil.copyfileobj(old, new)
     shutil.copymode(source, target)
 

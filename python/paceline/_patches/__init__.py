@@ -176,7 +176,16 @@ FILES = Patch(
 COPY = Patch(
     "python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one."
 )
-OPEN = Patch("python", "builtins, io and pathlib.Path", "open", "A worker would empty the main worker's file.")
+OPEN = Patch(
+    "python",
+    "builtins, io and pathlib.Path",
+    "open",
+    "A worker would empty the main worker's file, or that of a finished epoch.",
+)
+
+# ---- while a resumed script passes through finished epochs ----
+
+OUTPUT = Patch("python", "sys.stdout and sys.stderr", "write", "The metrics of these epochs are false.")
 
 # ---- during an audit ----
 

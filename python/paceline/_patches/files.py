@@ -71,7 +71,7 @@ class SharedFiles:
         self._claims = claims.Claims(settings)
         self._process = os.getpid()
         self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
-        self._follow_saved_files: Callable[[], None] = lambda: None
+        self.wrap_file_operations: Callable[[], None] = lambda: None
         # Paths that the script has saved to, each with the identity of this worker's last file there.
         self._known: dict[str, object] = {}
 
@@ -81,10 +81,10 @@ class SharedFiles:
         So `os` and `shutil` stay as they are until then.
         """
         _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
-        self._follow_saved_files = functools.cache(self._wrap_file_operations)
+        self.wrap_file_operations = functools.cache(self._wrap_file_operations)
         _patches.WRITE_BYTES.wrap(pathlib.Path, "write_bytes", self.write_bytes)
         if self._has_other_writers:  # The script may import these functions by their names.
-            self._follow_saved_files()
+            self.wrap_file_operations()
 
     def _wrap_file_operations(self) -> None:
         wrappers: dict[str, _Function] = {
@@ -106,7 +106,7 @@ class SharedFiles:
 
     def open(self, original: _Function, file: object, mode: str = "r", *args: object, **kwargs: object) -> object:
         """A script may open a file for `torch.save`. That must not empty the main worker's file."""
-        if mode == "wb" and not kwargs.get("opener") and _name_of(file):
+        if mode == "wb" and not kwargs.get("opener") and name_of(file):
             kwargs["opener"] = self._open_unless_foreign
         return original(file, mode, *args, **kwargs)
 
@@ -121,12 +121,12 @@ class SharedFiles:
 
     def save(self, original: _Function, obj: object, f: object, *args: object, **kwargs: object) -> None:
         saved_folders.note_file(f)
-        if name := _name_of(f):
+        if name := name_of(f):
             name = _follow_own_links(name)
             self._write(name, name, lambda part: original(obj, part, *args, **kwargs))
             return
         if isinstance(f, io.BufferedWriter) and f.mode == "wb":
-            if name := _name_of(f.name):
+            if name := name_of(f.name):
                 self._write_open(os.path.realpath(name), f, lambda: original(obj, f, *args, **kwargs))
                 return
         original(obj, f, *args, **kwargs)
@@ -136,7 +136,7 @@ class SharedFiles:
         model.
         """
         is_saved = isinstance(data, (bytes, bytearray, memoryview)) and _ARCHIVE.match(bytes(data[:512]))
-        if not is_saved or os.getpid() != self._process or not _name_of(path):
+        if not is_saved or os.getpid() != self._process or not name_of(path):
             return original(path, data)
         self.save(lambda _, part: original(pathlib.Path(part), data), None, path)
         return len(data)
@@ -170,7 +170,7 @@ class SharedFiles:
 
         A script may remove its best model before it links a new one there.
         """
-        name = _name_of(path) if self._known else ""
+        name = name_of(path) if self._known else ""
         if name and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
             with claims.locked(name), contextlib.suppress(FileNotFoundError):
                 if not self._is_foreign(name):
@@ -179,12 +179,15 @@ class SharedFiles:
         else:
             original(path, **kwargs)
 
+    def has_saved(self, name: str) -> bool:
+        return name in self._known
+
     def _shared_names(self, src: object, dst: object) -> tuple[str, str]:
         """Returns both absolute paths if the script has saved to `src`. Otherwise they are empty."""
         if not self._known:
             return "", ""
-        source = _name_of(src)
-        return (source, _name_of(dst)) if source in self._known else ("", "")
+        source = name_of(src)
+        return (source, name_of(dst)) if source in self._known else ("", "")
 
     def _as_follower(self) -> contextlib.AbstractContextManager[None]:
         """The main worker of another machine may move or remove a shared file at any time."""
@@ -194,6 +197,9 @@ class SharedFiles:
         """Other workers may have opened the same file. So the descriptor moves to a new file, which replaces it."""
         descriptor = file.fileno()
         size = os.lseek(descriptor, 0, os.SEEK_CUR)
+        if saving.is_draft(os.readlink(f"/proc/self/fd/{descriptor}")):  # `replay` holds this file back.
+            write()
+            return
         if size and self._known.get(name) and saving.identity(descriptor) == saving.identity(name):
             write()  # The script adds to the file that it has saved.
             return file.flush()
@@ -214,7 +220,7 @@ class SharedFiles:
         with self._in_turn(name, source):
             if self._is_kept(name):
                 return
-            if _is_in_use(name):
+            if is_in_use(name):
                 self._old.keep(name, saving.copy)
                 self._claim(name, name)
                 write(name)
@@ -264,7 +270,7 @@ class SharedFiles:
         """
         board, (position, _) = self._board(), self._position()
         assert board
-        self._follow_saved_files()
+        self.wrap_file_operations()
         self._known.setdefault(name, None)
         stamp = board.stamp(name, position)
         if leads := self._leads():
@@ -322,7 +328,7 @@ def _detach(descriptor: int) -> None:
         os.dup2(unused.fileno(), descriptor, inheritable=False)
 
 
-def _is_in_use(name: str) -> bool:
+def is_in_use(name: str) -> bool:
     """Says whether the file must stay the same file: this process has it open, or it is a mount point, as in a
     container.
     """
@@ -350,7 +356,7 @@ def _follow_own_links(name: str) -> str:
     raise Refused("this link is another user's, or leads to itself", "remove it, or name another file", name)
 
 
-def _name_of(path: object) -> str:
+def name_of(path: object) -> str:
     """Returns the absolute path of a regular or missing file in a folder that this process can write to, or else an
     empty string.
     """
