@@ -1,5 +1,7 @@
 """The result of a run is the main worker's model, whatever the other workers have saved."""
 
+import re
+
 import pytest
 import torch
 from conftest import run_script
@@ -111,3 +113,46 @@ def test_a_resumed_script_keeps_the_safetensors_of_the_epochs_that_it_passes(tmp
     resumed = run_script(script, 3, options=["--resume", "latest", "--accept-difference=counter"], cwd=tmp_path)
     assert resumed.returncode == 0 and (tmp_path / "epoch2.safetensors").exists(), resumed.stderr
     assert (tmp_path / "epoch0.safetensors").read_bytes() == first
+
+
+LOGS_EACH_EPOCH = """
+import logging, pathlib, sys, paceline, torch
+
+logging.basicConfig(format="%(message)s")
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+loader = torch.utils.data.DataLoader(torch.ones(16, 2), 4)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+for epoch in range(int(sys.argv[1])):
+    batches = 0
+    for batch in loader:
+        model(batch).mean().backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        batches += 1
+    print(line := f"<{epoch}: {batches} batches>")
+    logging.warning(line)
+    pathlib.Path(f"log-{epoch}").write_text(line)
+    with open("log-all", "a") as file:
+        file.write(line)
+print("the end")
+pathlib.Path("result").write_text(sys.argv[2])
+"""
+
+
+@pytest.mark.parametrize("engine", [[], ["--sync", "dssp"]], ids=["lockstep", "policy"])
+def test_replayed_epochs_print_no_metrics_and_change_no_file(tmp_path, engine):
+    def train(epochs, result, *options):
+        done = run_script(script, epochs, result, options=["-n", 1, *engine, *options], cwd=tmp_path)
+        assert done.returncode == 0 and "the end" in done.stdout, done.stderr
+        assert (tmp_path / "result").read_text() == result
+        return done
+
+    (script := tmp_path / "train.py").write_text(LOGS_EACH_EPOCH)
+    train(2, "first")
+    resumed = train(3, "second", "--resume", "latest")
+    lines = [f"<{epoch}: 4 batches>" for epoch in range(3)]
+    assert re.findall("<.*>", resumed.stdout + resumed.stderr) == [lines[2]] * 2
+    assert "replayed epochs 0 to 1" in resumed.stderr and "paceline.epochs(" in resumed.stderr
+    assert [path.read_text() for path in sorted(tmp_path.glob("log-*"))] == [*lines, "".join(lines)]
+    assert "metrics of epoch 2 are false" in train(3, "third", "--resume", "latest").stderr

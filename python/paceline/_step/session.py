@@ -40,7 +40,7 @@ from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
-from paceline._patches import files
+from paceline._patches import files, replay
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.schedules import Scheduler
@@ -49,6 +49,7 @@ from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.membership import Connect, Membership, connect
 from paceline._step.phase import OpenPhase
+from paceline._step.resume import ReplayWatch
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
@@ -81,6 +82,7 @@ class Session:
         self.recorder = telemetry.Recorder(self)
         self.loss_report = LossReport(self)
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
+        self.process_watchers: list[Watcher] = []  # They change the whole process, so only its own session has some.
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
@@ -611,7 +613,11 @@ class Session:
 
     @property
     def _watchers(self) -> list[Watcher]:
-        return [*self.phase.watchers, self.loss_report, self.scheduler_watch] if self.phase else []
+        return (
+            [*self.phase.watchers, self.loss_report, self.scheduler_watch, *self.process_watchers]
+            if self.phase
+            else []
+        )
 
 
 @functools.cache
@@ -630,6 +636,8 @@ def current() -> Session:
         return backend
 
     session = Session(environment.settings, connect_process)
+    replay_files = replay.HeldFiles(environment.settings, shared_files())
+    session.process_watchers.append(ReplayWatch(lambda: session.cursor, replay_files))
     return session
 
 
