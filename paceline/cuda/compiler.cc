@@ -108,7 +108,7 @@ class Compiler {
   // A file of the cache has the SHA-256 of the binary, and then the binary.
   Result<std::string> binary_of(const std::string& source) const {
     if (cache_.empty()) return compile(source);
-    const auto key = key_of(source);
+    auto key = key_of(source);
     if (!key) return key;
     const std::filesystem::path file = cache_ / *key;
     if (const auto stored = store::read_file(file); stored && stored->size() > key->size()) {

@@ -88,11 +88,11 @@ Status Gpu::transfer(const Operand& host, const Operands& of_copy) {
   const std::span<std::byte> from = of_copy.all().front().bytes;
   const std::span<std::byte> to = of_copy.all().back().bytes;
   const MutexLock lock(mutex_);
-  Stream& stream = stream_;
+  Stream* const stream = &stream_;  // The analysis of locks cannot see into a lambda.
   return context_->within([&] {
-    const Status queued = host.access == Access::Read ? stream.upload(from, to.data())
-                                                      : stream.download(from.data(), to);
-    return queued.and_then([&] { return stream.finish(); });
+    const Status queued = host.access == Access::Read ? stream->upload(from, to.data())
+                                                      : stream->download(from.data(), to);
+    return queued.and_then([&] { return stream->finish(); });
   });
 }
 
@@ -109,18 +109,18 @@ Status Gpu::compute(Handle function, const Operands& operands, const Staging& st
   staging.redirect(buffer);
   std::array<void*, 4> arguments{operands.kernel(), &blocks, static_cast<void*>(&scratch),
                                  &scratch_floats};
-  Stream& stream = stream_;
+  Stream* const stream = &stream_;
   return context_->within([&]() -> Status {
     for (const auto& [host, offset] : staging.uploads()) {
-      if (Status ok = stream.upload(host, buffer + offset); !ok) return ok;
+      if (Status ok = stream->upload(host, buffer + offset); !ok) return ok;
     }
     Status launched = context_->driver().launch(function, teams, 1, 1, kTeamThreads, 1, 1, 0,
-                                                stream.handle(), arguments.data(), nullptr);
+                                                stream->handle(), arguments.data(), nullptr);
     if (!launched) return launched;
     for (const auto& [host, offset] : staging.downloads()) {
-      if (Status ok = stream.download(buffer + offset, host); !ok) return ok;
+      if (Status ok = stream->download(buffer + offset, host); !ok) return ok;
     }
-    return stream.finish();
+    return stream->finish();
   });
 }
 

@@ -27,7 +27,7 @@ Payload upload(Processor& processor, Payload payload) {
 
 Payload download(Processor& processor, Payload payload, BufferPool& pool) {
   if (size_of(payload) == 0 || !processor.is_on_device(payload->bytes().data())) return payload;
-  const MutablePayload moved = pool.take(size_of(payload));
+  MutablePayload moved = pool.take(size_of(payload));
   copy(processor, floats(payload), floats(moved));
   return moved;
 }

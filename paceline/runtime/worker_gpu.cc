@@ -29,9 +29,9 @@ struct Sharing {
 
 std::optional<Sharing> exchange_sharing(std::optional<Sharing> next) {
   static Mutex mutex;
-  static auto* const pending = new std::optional<Sharing>;  // Threads may outlive main().
+  static auto& pending = *new std::optional<Sharing>;  // Threads may outlive main().
   const MutexLock lock(mutex);
-  return std::exchange(*pending, std::move(next));
+  return std::exchange(pending, std::move(next));
 }
 
 Status attach_gpu(const Job& job, const core::ModelDevice& model) {

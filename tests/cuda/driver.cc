@@ -49,8 +49,8 @@ struct State {
 };
 
 State& state() {
-  static auto* const all = new State;  // Threads may outlive main().
-  return *all;
+  static State& all = *new State;  // Threads may outlive main().
+  return all;
 }
 
 // Runs work(state) unless the call is the faulty one. `work` may return an error.
