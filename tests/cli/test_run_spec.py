@@ -18,7 +18,7 @@ SETTINGS = {
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
     "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
     "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
-    "sync.policy": "ssp:2",
+    "sync.policy": "ssp:2", "cluster.processor": "cpu",
     "cluster.servers": 3, "cluster.server_hosts": 2, "cluster.attach_timeout": 32,
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,

@@ -381,7 +381,8 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
 
   // The processor's kernels have a stream of their own. A blocking copy waits for LibTorch's.
   void await_gpu() const {
-    if (gpu_) static_cast<void>(at::empty({1}, *gpu_).cpu());
+    if (gpu_ && runtime::live_processor().gpu() != nullptr)
+      static_cast<void>(at::empty({1}, *gpu_).cpu());
   }
 
   void seed_generators(std::uint64_t seed) const {
