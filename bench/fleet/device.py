@@ -68,8 +68,7 @@ class PacedDevice:
 
     def _spend(self, seconds: float) -> None:
         self._deadline += seconds
-        # The sleep is the emulated device's work. It leaves the two cores to the other hosts, as a GPU would.
-        time.sleep(max(0, self._deadline - time.monotonic()))
+        time.sleep(max(0, self._deadline - time.monotonic()))  # The device works, and leaves the cores free.
 
 
 class AccumulatingDevice(PacedDevice):

@@ -153,7 +153,7 @@ def execute(commands: list[list[str]], output: pathlib.Path, timeout: float) -> 
                 return f"exit code {next(filter(None, codes))}"
             if None not in codes:
                 return None
-            time.sleep(0.1)
+            time.sleep(0.1)  # Popen can wait for only one child, and any of them may fail first.
     return f"no end after {timeout:.0f} s"
 
 

@@ -174,7 +174,7 @@ class Training:
                 with torch.autocast(self.device.type, torch.bfloat16):
                     loss = self.job.loss(self.ddp or self.job.model, micro_batch) * (len(micro_batch) / len(numbers))
                 if is_paced and is_last:  # A gradient must not leave the worker before the sleep.
-                    time.sleep(max(0, earliest_end - self.clock()))
+                    time.sleep(max(0, earliest_end - self.clock()))  # It emulates a slower GPU.
                 torch.autograd.backward(loss)
         nn.utils.clip_grad_norm_(self.job.model.parameters(), 1.0)
         self.job.optimizer.step()
