@@ -31,7 +31,7 @@ model = nn.Sequential(
 ).to(device)
 optimizer = torch.optim.Adam(model.parameters(), lr=0.003)
 
-model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
 
 for images, labels in loader:
     optimizer.zero_grad()

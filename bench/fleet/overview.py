@@ -6,7 +6,7 @@ from statistics import mean, median
 import chart
 import live
 from results import Results
-from rows import CHART_WEIGHTS, LOCKSTEP, REAL_SIZE_ROWS, TRAINING_ROWS, Cell, Row
+from rows import CHART_WEIGHTS, DDP, LOCKSTEP, REAL_SIZE_ROWS, TRAINING_ROWS, Cell, Row, hand_tuned
 
 PAGE = "docs/explanation/speedup.md"
 NO_RESULTS = "The benchmark has not run yet."
@@ -16,7 +16,6 @@ PICTURE = """<picture>
 </picture>"""
 # A table has these columns only if a run of its row has the field.
 OPTIONAL_COLUMNS = {
-    "dropped": lambda fraction: f"{fraction:.1%}",
     "max staleness": lambda updates: f"{updates:.0f}",
     "pushed": lambda size: f"{size / 1e6:.0f} MB",
     "pulled": lambda size: f"{size / 1e6:.0f} MB",
@@ -67,8 +66,21 @@ def caption(results: Results) -> str:
     return (
         f"Each bar shows {runs_of(results.chart_cells(), results)} of a short job "
         f"({CHART_WEIGHTS}, steps of {step_times[0]:g} to {step_times[-1]:g} s), which flatters stale gradients. "
-        f"The default is slower than the best rival "
+        f"{ddp_sentence(results)}"
+        f"Lockstep is slower than the best rival "
         f"in [{sum(ratio < 1 for ratio in ratios)} of {len(ratios)} trainings]({PAGE}).{real_size_sentence(results)}"
+    )
+
+
+def ddp_sentence(results: Results) -> str:
+    methods = TRAINING_ROWS["four"].methods
+    cells = [methods[name] for name in (LOCKSTEP[0], hand_tuned()[0], DDP[0])]
+    if any(map(results.missing_for, cells)):
+        return ""
+    default, tuned, plain = map(results.speedup_text, cells)
+    return (
+        f"On four unequal hosts, lockstep reaches {default}. Its rival there, DDP with hand-tuned shares "
+        f"of the batch, reaches {tuned}, and plain DDP {plain}. "
     )
 
 
@@ -79,7 +91,7 @@ def real_size_sentence(results: Results) -> str:
         return ""
     return (
         f" With [{row.title}]({PAGE}#models-of-real-size) and {row.alone.batch_ms / 1000:g} s steps, it reaches "
-        f"{results.speedup_text(default)} against the rival's {results.speedup_text(rival)} (time only)."
+        f"{results.speedup_text(default)} against {row.name_of(rival)}'s {results.speedup_text(rival)} (time only)."
     )
 
 
@@ -92,8 +104,7 @@ def summary(results: Results) -> str:
     return (
         f"{live.table(head, lines)}\n\n"
         f"Where lockstep is slower than the best rival, it loses {min(deficits):.0%} to {max(deficits):.0%}.\n"
-        f"Each bar of the README's chart shows {runs_of(bars, results)}, against {baselines} of one machine. "
-        'The column "runs" below counts the runs behind every figure.'
+        f"Each bar of the README's chart shows {runs_of(bars, results)}, against {baselines} of one machine."
     )
 
 
@@ -125,42 +136,41 @@ def table(row: Row, results: Results) -> str:
     lines = [
         [
             name,
-            with_range(results.values(cell, "seconds"), 1),
+            time_text(cell, results),
             loss_text(row.reference if cell == row.alone else cell, results),
-            "" if results.missing_for(cell) else f"{results.credit(cell):.0%}",
-            results.speedup_text(cell),
+            speedup_with_credit(cell, results),
             *(optional_column(field, results.values(cell, field)) for field in fields),
-            runs_text(cell, results),
         ]
         for name, cell in cells.items()
     ]
-    return live.table(["method", "time in s", "final loss", "credit", "speed-up", *fields, "runs"], lines)
+    return live.table(["method", "time in s", "final loss", "speed-up", *fields], lines)
+
+
+def time_text(cell: Cell, results: Results) -> str:
+    seconds = results.values(cell, "seconds")
+    parts = [f"{median(seconds):.1f}"] if seconds else []
+    if len(seconds) > 1:
+        parts.append(f"({len(seconds)} runs, {min(seconds):.1f} to {max(seconds):.1f})")
+    if results.failed(cell):
+        parts.append(f"({results.failed(cell)} failed)")
+    return " ".join(parts)
+
+
+def speedup_with_credit(cell: Cell, results: Results) -> str:
+    credit = "100%" if results.missing_for(cell) else f"{results.credit(cell):.0%}"
+    return results.speedup_text(cell) + ("" if credit == "100%" else f" ({credit})")
 
 
 def loss_text(cell: Cell, results: Results) -> str:
-    if len(cell.seeds) == 1:
-        return with_range(results.values(cell, "loss"), 3)
-    return with_seeds(results.loss_by_seed(cell)) if results.completed(cell) else ""
-
-
-def with_seeds(losses: list[float]) -> str:
-    return f"{mean(losses):.3f} ({', '.join(f'{loss:.3f}' for loss in losses)})"
-
-
-def runs_text(cell: Cell, results: Results) -> str:
-    failures = f", and {results.failed(cell)} failed" if results.failed(cell) else ""
-    return f"{len(results.values(cell, 'seconds'))}{failures}"
+    if not results.completed(cell):
+        return ""
+    losses = results.loss_by_seed(cell)
+    seeds = f" ({', '.join(f'{loss:.3f}' for loss in losses)})" if len(losses) > 1 else ""
+    return f"{mean(losses):.3f}{seeds}"
 
 
 def optional_column(field: str, measured: list[float]) -> str:
     return OPTIONAL_COLUMNS[field](median(measured)) if measured else ""
-
-
-def with_range(measured: list[float], digits: int) -> str:
-    if not measured:
-        return ""
-    middle, low, high = (f"{value:.{digits}f}" for value in (median(measured), min(measured), max(measured)))
-    return middle if low == high else f"{middle} ({low} to {high})"
 
 
 def real_size_table(results: Results) -> str:

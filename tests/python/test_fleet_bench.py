@@ -36,10 +36,10 @@ def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
         }
     )
     assert overview.table(row, results).splitlines()[2:] == [
-        "| one machine | 21.0 (20.0 to 30.0) | 2.000 | 100% | 1.00x | 3 |",
-        "| DDP | 12.0 | 1.500 | 100% | 1.75x | 1 |",
-        "| lockstep (default) |  |  |  | failed | 0, and 1 failed |",
-        "| ElasticBSP | 10.5 | 2.500 | 75% | 1.50x | 1 |",
+        "| one machine | 21.0 (3 runs, 20.0 to 30.0) | 2.000 | 1.00x |",
+        "| DDP | 12.0 | 1.500 | 1.75x |",
+        "| lockstep (default) | (1 failed) |  | failed |",
+        "| ElasticBSP | 10.5 | 2.500 | 1.50x (75%) |",
     ]
     line = overview.summary_line(row, results)
     assert line[1:] == [f"`{elastic.command}`", "1.50x, **slower than the rival**", "DDP", "1.75x"]
@@ -59,8 +59,8 @@ def test_several_seeds_are_credited_by_their_mean_loss(load):
         }
     )
     lines = load("overview").table(row, results).splitlines()
-    assert "| one machine | 60.0 | 2.000 (1.900, 1.900, 2.200) | 100% | 1.00x | 1 |" in lines
-    assert "| ElasticBSP | 22.5 | 2.200 (1.900, 2.100, 2.600) | 75% | 2.00x | 3 |" in lines
+    assert "| one machine | 60.0 | 2.000 (1.900, 1.900, 2.200) | 1.00x |" in lines
+    assert "| ElasticBSP | 22.5 (3 runs, 22.5 to 22.5) | 2.200 (1.900, 2.100, 2.600) | 2.00x (75%) |" in lines
 
 
 def test_a_resume_repeats_only_the_seed_that_failed(load, monkeypatch, tmp_path):
@@ -355,7 +355,16 @@ def test_rows_without_a_loss_need_no_reference_and_say_that_they_measure_only_ti
     assert overview.summary(results) == summary
     sentence = overview.caption(results).removeprefix(caption)
     assert "[124 million weights, two hosts, 10 Gbit/s]" in sentence
-    assert sentence.endswith("and 1.6 s steps, it reaches 1.25x against the rival's 1.60x (time only).")
+    assert sentence.endswith("and 1.6 s steps, it reaches 1.25x against Streaming DiLoCo's 1.60x (time only).")
+
+
+def test_the_readme_compares_lockstep_with_hand_tuned_and_plain_ddp(load):
+    row = load("rows").ROWS["four"]
+    seconds = {"DDP": 20, "DDP, hand-tuned shares": 10, "lockstep (default)": 16}
+    runs = {row.methods[name].key: runs_of(time, 2) for name, time in seconds.items()}
+    sentence = load("overview").ddp_sentence(load("results").Results(runs | {row.alone.key: runs_of(24, 2)}))
+    assert "lockstep reaches 1.50x" in sentence
+    assert "hand-tuned shares of the batch, reaches 2.40x, and plain DDP 1.20x" in sentence
 
 
 def test_every_cell_has_run(load):
