@@ -122,5 +122,4 @@ nav:
       - Design decisions: adr/index.md
       - how-to/repeat-a-seed.md
       - how-to/release.md
-      - explanation/reports.md
       - reference/wire-format.md

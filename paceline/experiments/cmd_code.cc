@@ -251,7 +251,7 @@ std::string comparison_text(const CodeQuestion& question) {
   };
   const std::string work = percent_text(shape.load, shape.partitions, 1);
   add("no code", question.size, percent_text(1, shape.workers, 1));
-  add("best rank-agnostic code", floats_rank_agnostic(question), work);
+  add("best general-purpose code", floats_rank_agnostic(question), work);
   add("sufficient factors", floats_sufficient_factors(question),
       percent_text(shape.stragglers + 1, shape.workers, 1));
   add("this code", floats_sent(question), work);

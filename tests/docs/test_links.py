@@ -54,18 +54,6 @@ def test_each_adr_has_a_date_a_status_and_a_decision():
     assert [page.name for page in (docs.ROOT / "docs/adr").glob("*.md") if not form.search(page.read_text())] == []
 
 
-def test_tests_named_in_the_docs_exist():
-    sources = [
-        path.read_text()
-        for folder in ("paceline", "tests")
-        for kind in ("*_test.cc", "test_*.py")
-        for path in (docs.ROOT / folder).rglob(kind)
-    ]
-    known = set(re.findall(r"^(?:TEST\w*\(\w+, |def )(\w+)", "".join(sources), re.M))
-    named = re.findall(r"\| `(\w+)` \|$", (docs.ROOT / "docs/explanation/reports.md").read_text(), re.M)
-    assert len(named) > 20 and set(named) - known == set()
-
-
 TOP = "paceline|python/paceline|tests|tools|docs|examples|bench|cmake"
 MODULES = "|".join(sorted(path.name for path in (docs.ROOT / "paceline").iterdir() if path.is_dir()))
 
