@@ -1,6 +1,5 @@
 """Writes the results into the README and the benchmark's page."""
 
-import shlex
 from statistics import mean, median
 
 import chart
@@ -96,28 +95,24 @@ def real_size_sentence(results: Results) -> str:
 
 
 def summary(results: Results) -> str:
-    head = ["situation", "Paceline's best command", "speed-up", "best rival", "its speed-up"]
-    lines = [summary_line(job, results) for row in TRAINING_ROWS.values() for job in row.jobs]
+    rows = [name for name, row in TRAINING_ROWS.items() if is_beaten(row, results)]
     deficits = [1 - ratio for ratio in default_to_rival(results) if ratio < 1] or [0]
-    bars = results.chart_cells()
-    baselines = runs_of([cell.alone() for cell in bars], results)
     return (
-        f"{live.table(head, lines)}\n\n"
-        f"Where lockstep is slower than the best rival, it loses {min(deficits):.0%} to {max(deficits):.0%}.\n"
-        f"Each bar of the README's chart shows {runs_of(bars, results)}, against {baselines} of one machine."
+        "Paceline's best method is slower than one machine or the best rival in "
+        f"{len(rows)} of {len(TRAINING_ROWS)} rows: {', '.join(f'`{name}`' for name in rows) or 'none'}.\n"
+        "Where lockstep, the default, is slower than the best rival, "
+        f"it loses {min(deficits):.0%} to {max(deficits):.0%}."
     )
 
 
-def summary_line(row: Row, results: Results) -> list[str]:
-    ours, rival = results.best_of("Paceline", row), results.best_of("rival", row)
-    gain = results.speedup_text(ours)
-    if not results.missing_for(ours):
-        for name, other in (("one machine", row.alone), ("the rival", rival)):
-            if other and results.score(ours) < results.score(other):
-                gain += f", **slower than {name}**"
-                break
-    theirs = [row.name_of(rival), results.speedup_text(rival)] if rival else ["not run", ""]
-    return [row.title, f"`{shlex.join(ours.command.split())}`", gain, *theirs]
+def is_beaten(row: Row, results: Results) -> bool:
+    """Returns whether Paceline's best method loses to one machine or a rival, in any job of the row."""
+    return any(
+        results.score(results.best_of("Paceline", job)) < results.score(other)
+        for job in row.jobs
+        for other in (job.alone, results.best_of("rival", job))
+        if other
+    )
 
 
 def tables(results: Results) -> str:
@@ -150,7 +145,8 @@ def time_text(cell: Cell, results: Results) -> str:
     seconds = results.values(cell, "seconds")
     parts = [f"{median(seconds):.1f}"] if seconds else []
     if len(seconds) > 1:
-        parts.append(f"({len(seconds)} runs, {min(seconds):.1f} to {max(seconds):.1f})")
+        low, high = f"{min(seconds):.1f}", f"{max(seconds):.1f}"
+        parts.append(f"({len(seconds)} runs)" if low == high else f"({len(seconds)} runs, {low} to {high})")
     if results.failed(cell):
         parts.append(f"({results.failed(cell)} failed)")
     return " ".join(parts)

@@ -152,7 +152,6 @@ def markdown(*shown: Table) -> str:
 
 def publish(task: plan.Task, folder: Path) -> None:
     live.publish("docs/explanation/reproduction.md", HEADING, markdown(*section(task, folder)))
-    live.publish("docs/explanation/synchronisation.md", "thresholds", markdown(default_range()))
 
 
 def main() -> None:

@@ -5,8 +5,7 @@ One process emulates all workers, with real gradients in virtual time. Each work
 part, with its own optimizer state. It sends its compressed distance from the shared weights, and the
 mean arrives one message later. The table has speed-ups, as docs/explanation/speedup.md defines them.
 
-    bench/speed/merge_rules.py            about 4 minutes on one core; the losses are cached
-    bench/speed/merge_rules.py --write    also puts the table into docs/explanation/local-steps.md
+It takes about 4 minutes on one core, and caches the losses.
 """
 
 from __future__ import annotations
@@ -127,18 +126,14 @@ def speedup(task: tasks.Task, setting: Setting, seed: int) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--write", action="store_true", help="put the table into docs/explanation/local-steps.md")
-    args = parser.parse_args()
+    parser.parse_args()
     torch.set_num_threads(1)
     every = [tasks.Task(name) for name in NAMES]
     rows = []
     for title, setting, seeds in SETTINGS:
         means = [statistics.mean(speedup(task, setting, seed + 1) for seed in range(seeds)) for task in every]
         rows.append([title, seeds, sum(setting.speeds) / max(setting.speeds), *means])
-    text = live.table(["setting", "seeds", "possible", *(f"`{name}`" for name in NAMES)], rows)
-    print(text)
-    if args.write:
-        live.publish("docs/explanation/local-steps.md", "merge rules", text)
+    print(live.table(["setting", "seeds", "possible", *(f"`{name}`" for name in NAMES)], rows))
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ def test_the_lines_that_a_diff_adds_are_in_the_script(script, diff):
 
 
 def test_each_script_is_there():
-    assert len(SECTIONS) == 3
+    assert len(SECTIONS) == 2
     assert not any(
         "import paceline" in (docs.ROOT / "examples" / name).read_text() for name in ("lora.py", "with_lightning.py")
     )

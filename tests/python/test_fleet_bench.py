@@ -41,8 +41,9 @@ def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
         "| lockstep (default) | (1 failed) |  | failed |",
         "| ElasticBSP | 10.5 | 2.500 | 1.50x (75%) |",
     ]
-    line = overview.summary_line(row, results)
-    assert line[1:] == [f"`{elastic.command}`", "1.50x, **slower than the rival**", "DDP", "1.75x"]
+    assert overview.is_beaten(row, results)
+    results.runs[ddp.key] = runs_of(15, 1.5)
+    assert not overview.is_beaten(row, results)
 
 
 def test_several_seeds_are_credited_by_their_mean_loss(load):
@@ -60,7 +61,7 @@ def test_several_seeds_are_credited_by_their_mean_loss(load):
     )
     lines = load("overview").table(row, results).splitlines()
     assert "| one machine | 60.0 | 2.000 (1.900, 1.900, 2.200) | 1.00x |" in lines
-    assert "| ElasticBSP | 22.5 (3 runs, 22.5 to 22.5) | 2.200 (1.900, 2.100, 2.600) | 2.00x (75%) |" in lines
+    assert "| ElasticBSP | 22.5 (3 runs) | 2.200 (1.900, 2.100, 2.600) | 2.00x (75%) |" in lines
 
 
 def test_a_resume_repeats_only_the_seed_that_failed(load, monkeypatch, tmp_path):
@@ -158,7 +159,7 @@ def test_the_chart_and_the_summary_show_the_strongest_rival(load, winner):
     results = load("results").Results(runs | {row.alone.key: runs_of(20, 2)})
     (panel,) = (panel for panel in rows.CHART if panel.row == row)
     assert list(results.bars_of(panel)) == [winner, *panel.methods]
-    assert load("overview").summary_line(row, results)[2:] == ["2.00x, **slower than the rival**", winner, "4.00x"]
+    assert load("overview").is_beaten(row, results)
 
 
 def test_an_interrupted_search_continues_and_its_best_run_counts_for_the_row(load, monkeypatch, tmp_path):

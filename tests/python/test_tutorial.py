@@ -9,7 +9,7 @@ import tutorial
 
 def test_every_block_of_the_page_does_what_it_says(tmp_path):
     text = tutorial.PAGE.read_text()
-    assert len(tutorial.blocks(text, "console")) == 5
+    assert len(tutorial.blocks(text, "console")) == 4
     assert tutorial.page_of_today(text, tmp_path) == text, "run tests/python/tutorial.py --rewrite and read the diff"
 
 
