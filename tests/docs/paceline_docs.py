@@ -54,24 +54,21 @@ def policies_table():
     return lines
 
 
-def option_group(command, group, explained):
-    """A table for one group of a command's help. An option that an earlier command has explained gets only a link."""
-    lines, rows, shared = [], [], []
+def option_table(command, group, explained, shared):
+    """A table for one group of a command's help. The options of an earlier command go into `shared`."""
+    heading, rows = [], []
     for line in group.splitlines():
         if not line.startswith(" "):
-            lines += [f"**{line.removesuffix(':')}**", ""]
+            heading = [f"**{line.removesuffix(':')}**", ""]
             continue
         option, text = re.split(r"  +", line.strip())
         first = explained.setdefault((option, text), command)
         if first == command:
             rows.append(f"| `{in_table(option)}` | {in_table(text)} |")
         else:
-            shared.append(f"[`{option}`](#{first})")
-    if rows:
-        lines += ["| option | meaning |", "|---|---|", *rows, ""]
-    if shared:
-        lines += [f"Shared options: {', '.join(shared)}.", ""]
-    return lines
+            name = re.search(r"--[\w-]+", option)
+            shared.append(f"[`{name[0] if name else option}`](#{first})")
+    return [*heading, "| option | meaning |", "|---|---|", *rows, ""] if rows else []
 
 
 def commands():
@@ -80,8 +77,11 @@ def commands():
     for name in sorted(paceline("__complete", "").split()[1:], key=lambda name: name != "run"):
         example, doc, _usage, *groups = paceline(name, "--help").split("\n\n")
         lines += [f"## {name}", "", "```sh", example.removeprefix("Example:").strip(), "```", "", doc, ""]
+        shared = []
         for group in groups:
-            lines += option_group(name, group, explained)
+            lines += option_table(name, group, explained, shared)
+        if shared:
+            lines += [f"Shared options: {', '.join(shared)}.", ""]
     return lines[:-1]
 
 
@@ -90,9 +90,9 @@ def keys():
 
 
 def told(release, apply, worker):
-    """What became of a push: "goes on", "waits, frees 1"."""
+    """What became of a push: "continues", "waits, frees 1"."""
     others = [str(other) for other in release if other != worker]
-    text = "goes on" if worker in release else "waits"
+    text = "continues" if worker in release else "waits"
     text = f"mean of {apply.count('+') + 1}, {text}" if "+" in apply else text
     text = f"dropped, {text}" if "drop" in apply else text
     return f"{text}, frees {', '.join(others)}" if others else text
