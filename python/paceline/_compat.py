@@ -16,7 +16,7 @@ import sys
 import traceback
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import numpy
 import torch
@@ -268,6 +268,16 @@ def without_operator_modes() -> contextlib.AbstractContextManager[object]:
 
 def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
+
+
+def is_in_compiler() -> bool:
+    """Says whether the compiler's own code runs, which inspects the script's tensors."""
+    return torch._guards.CompileContext.try_get() is not None
+
+
+def never_compiled(function: Callable[..., object]) -> Callable[..., object]:
+    """Does what `torch.compiler.disable` does, but imports the compiler only at the first call."""
+    return cast("Callable[..., object]", torch._disable_dynamo(function))
 
 
 def is_capturing() -> bool:

@@ -5,7 +5,7 @@ divide each batch by their speeds, so the run trains what the script would train
 script trains alone, as if the line were not there.
 
 The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with synchronous
-steps `backward()` ends with the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on
+steps `.grad` has the mean of all workers after `backward()`. `optimizer.step()` and `scheduler.step()` do nothing on
 batches that must not count. docs/reference/contract.md says what else a script may rely on.
 """
 
@@ -532,7 +532,7 @@ def batch_size(n: int) -> int:
 def weight(count: float | torch.Tensor) -> None:
     """Says that the loss of this batch is a mean over `count` tokens, and not over its samples.
 
-    Call it before `backward()`.
+    Call it before `backward()`. If you cut the batch into micro-batches, call it once, with the count of all.
 
     Synchronous steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run
     it does nothing. A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is
@@ -552,6 +552,7 @@ def weight(count: float | torch.Tensor) -> None:
     if step:
         if not 0 <= (count := float(count)) < float("inf"):
             raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
+        step.complete_backward()
         current().recorder.weigh(count)
         current().losses.leave_to_script()
         if isinstance(_script.loop, MicroBatchLoop):

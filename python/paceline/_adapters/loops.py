@@ -158,6 +158,7 @@ class LoaderLoop:
                     yield batch
                     if self._loop is not loop:
                         return
+                    step.complete_backward()
                     watch.add(step, iteration)
                     self._end_iteration(step)
             watch.end(is_early=False)
@@ -397,6 +398,8 @@ class OwnDataLoop:
             self._begin_iteration(session.dummy_window())
         if torch.is_grad_enabled():
             session.recorder.follow_step(False)
+            assert session.step
+            session.step.complete_backward()  # The next batch has its own mean.
         assert session.window
         division = session.setup.division
         size = sum(

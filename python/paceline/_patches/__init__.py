@@ -219,6 +219,12 @@ OPTIMIZER = Patch(
     "step update",
     "A hook cannot leave out a step that must not count.",
 )
+GRADIENTS = Patch(
+    "torch",
+    "the class of the parameters, between backward() and the first use of a gradient",
+    "grad",
+    "Only that use shows which backward pass was a batch's last.",
+)
 AVERAGE = Patch(
     "torch", "a registered AveragedModel", "update_parameters", "Under --sync it needs the steps of other workers too."
 )

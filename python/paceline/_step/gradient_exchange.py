@@ -46,7 +46,6 @@ class GradientExchange:
         self._starts = [self._header + model.offsets[bucket.start] for bucket in model.buckets]
         self._sparse = model.sparse_weights()
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
-        self._needs_resend = False
         self.overlaps, self.waited = len(model.buckets) > 1, 0.0
         self.lacking_rows: set[torch.Tensor] = set()
         self.begin(None, None)
@@ -56,6 +55,7 @@ class GradientExchange:
         self.own, self._collective = own, assignment.collective if assignment else None
         self.route: Exchange | None = own
         self._unsent = len(self._model.buckets)
+        self._needs_resend = False
 
     def send_complete(self, index: int, complete: set[int], weight: SupportsFloat) -> range:
         """Sends the buckets that the gradient at `index` completes. Returns tensors that cannot complete the next."""
@@ -67,6 +67,10 @@ class GradientExchange:
         # The next bucket waits at least for its first missing gradient, which usually comes last.
         bucket = buckets[self._unsent - 1]
         return range(next(itertools.filterfalse(complete.__contains__, bucket), bucket.stop) + 1, bucket.stop)
+
+    def outdate_sent(self) -> None:
+        """The gradients or their weight change. If buckets have left, all workers make the exchange again."""
+        self._needs_resend |= self._unsent < len(self._model.buckets)
 
     @torch.no_grad()
     def average(

@@ -1,8 +1,8 @@
-"""Averages the gradients of all workers at the end of a backward pass, before the script looks at them.
+"""Averages the gradients of all workers after a backward pass, before the script looks at them.
 
 PyTorch calls `_on_gradient` for each parameter, and `_on_backward_end` at the end of the pass. These hooks decide when
-`gradient_exchange.py` sends the buckets, and waits for the mean. Read on in `update_guard.py`, where the script calls
-its optimizer.
+`gradient_exchange.py` sends the buckets, and `complete_backward` waits for the mean. Read on in `update_guard.py`,
+where the script calls its optimizer.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from paceline._state.norms import Norm, NormCheck
 from paceline._state.tensors import FlatModel, parameters_of
 from paceline._step.gradient_exchange import GradientExchange
 from paceline._step.memory import Accumulator
+from paceline._step.read_watch import ReadWatch
 from paceline._step.skips import SkipTracker
 from paceline._step.step_loss import StepLoss, Term
 
@@ -41,8 +42,10 @@ class GradientAverager:
     """Hooks into the backward passes of a model.
 
     It exchanges the whole accumulated `.grad`. The part that all workers have in common stays the same under a
-    weighted mean, so a step may have any number of backward passes. The header says for each tensor whether it has a
-    gradient.
+    weighted mean, so a step may have several exchanges. The header says for each tensor whether it has a gradient.
+
+    With `joins_passes`, an exchange stays open until the script uses a gradient or ends its iteration. All backward
+    passes until then share that exchange, so their number may differ between the workers.
 
     Attributes
     ----------
@@ -60,21 +63,32 @@ class GradientAverager:
         This worker's flags for the learning-rate schedule, and the reduced ones (`SchedulerWatch`, `SharedRate`).
     is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
-    on_backward
-        Gets each gradient before it leaves, and learns whether an exchange follows.
+    on_backward, on_exchange
+        The first gets each gradient before it leaves, and learns whether it belongs to an exchange. The second learns
+        that no further pass joins that exchange.
     on_gradient
         As in `Assignment`.
     backward_passes
         Number of backward passes since `begin`.
+    is_open
+        Whether the next backward pass would join the last one.
+    has_edited_open
+        Whether the script has changed a gradient of an open exchange in this step, through a reference of its own.
     is_pending
         Whether some gradients are not exchanged yet.
     is_failed
         Whether an exchange of this step has failed, so no optimizer may update.
     """
 
-    def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool) -> None:
+    def __init__(
+        self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool, joins_passes: bool = False
+    ) -> None:
         self._model = model
         self._scalers = scalers
+        self._joins_passes = joins_passes
+        self._reads = ReadWatch(model.parameters, self.complete_backward)
+        self._watched = {*model.optimized[:1], *model.optimized[-1:]}
+        self._writes: int | None = None  # Writes to the watched gradients, while an exchange is open.
         self.exchange = GradientExchange(model, self._fetch_scale)
         self.norms = NormCheck(model)
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
@@ -83,6 +97,7 @@ class GradientAverager:
         self._pending_weight = 1.0
         self._has_had_backward = False
         self.hooks = contextlib.ExitStack()
+        self.hooks.callback(self.abandon_backward)
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             self._hook(
                 parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index)
@@ -90,7 +105,7 @@ class GradientAverager:
         self._scales = False
         if scales:
             self.apply_factors()
-        for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
+        for parameter in self._watched:
             self._hook(parameter, parameter.register_hook, functools.partial(self._before_gradient, parameter))
         self.begin(None)
 
@@ -138,6 +153,7 @@ class GradientAverager:
         assignment: Assignment | None = None,
     ) -> None:
         """Begins a step. With None, backward passes are only counted."""
+        self.abandon_backward()
         self.exchange.begin(exchange, assignment)
         self.norms.begin(check_norm, assignment)
         self._complete.clear()  # An exception may have ended the last backward pass.
@@ -147,11 +163,13 @@ class GradientAverager:
         self.accumulator: Accumulator | None = None
         self.skip_tracker: SkipTracker | None = None
         self.on_backward: Callable[[bool], None] | None = None
+        self.on_exchange: Callable[[], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.factor, self.loss = 1.0, StepLoss()
         self.schedule_flags = self.reduced_schedule_flags = ScheduleFlags()
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_failed, self.is_audit_only = False, is_failed, False
+        self.has_edited_open = False
 
     def announce_loss(self, loss: torch.Tensor | None) -> None:
         """A backward pass begins at this loss, or with None at something else.
@@ -188,6 +206,10 @@ class GradientAverager:
         with self._lock:
             if not self._complete:
                 _compat.after_backward(self._on_backward_end)
+                if self.is_open:
+                    self._reads.disarm()
+                    self._writes = None
+                    exchange.outdate_sent()
             self._complete.add(index)
             if self.on_gradient and not (self.deferred or self.accumulator):
                 self.on_gradient(index)
@@ -222,10 +244,38 @@ class GradientAverager:
             self.deferred -= 1
             self.is_pending = self.exchange.own is not None
             self._pending = self._fingerprints() if self.is_pending else {}
-        else:
+            return
+        if not self.exchange.own:  # Clipping would hide how large the gradient was.
+            self.check_norm(is_scaled=True)
+        self.is_open = True
+        if self.accumulator or not self._joins_passes:
+            self.complete_backward()
+        elif self.exchange.own or self.on_exchange:
+            self._writes = self._count_writes()
+            self._reads.arm()
+
+    def complete_backward(self) -> None:
+        """Ends the open exchange, if there is one. Afterwards `.grad` has the mean."""
+        if not self.is_open:
+            return
+        writes = self._writes
+        self.abandon_backward()
+        if writes is not None and writes != self._count_writes():
+            # The script keeps its gradients, for example as views of one vector, so no access shows their use.
+            self.has_edited_open, self._joins_passes = True, False
+            self.exchange.outdate_sent()
+        if self.on_exchange:
+            self.on_exchange()
+        with torch.inference_mode(False):  # The exchange may make tensors that later steps write to.
             self.average()
-            if not self.exchange.own:  # Clipping would hide how large the gradient was.
-                self.check_norm(is_scaled=True)
+
+    def abandon_backward(self) -> None:
+        """No use of a gradient ends the open exchange any more."""
+        self._reads.disarm()
+        self.is_open, self._writes = False, None
+
+    def _count_writes(self) -> int:
+        return _compat.count_writes(parameter.grad for parameter in self._watched if parameter.grad is not None)
 
     def work_time(self) -> float:
         """Reads a clock that stops while this worker waits for a mean, in seconds.
@@ -309,6 +359,7 @@ class GradientAverager:
 
     def mean_loss(self, loss: float) -> float:
         """Returns the weighted mean of the workers' losses, at the cost of a whole exchange."""
+        self.complete_backward()
         exchange, index = self.exchange.own, len(self._model.names)
         if not exchange or self.is_failed:
             return loss

@@ -39,7 +39,7 @@ class OpenPhase:
         accumulates_one_push = setup.has_one_exchange and setup.division.accumulation > 1
         shares_micro_batches = setup.has_own_loop and not setup.division.keeps_iterations
         scales = setup.loss_reduction == "sum" or accumulates_one_push or shares_micro_batches
-        self.gradients = GradientAverager(replica.model, replica.scalers, scales)
+        self.gradients = GradientAverager(replica.model, replica.scalers, scales, joins_passes=setup.has_own_loop)
         noise = NoiseWatch(setup, backend, replica)
         writes = ForwardWrites(setup, backend, replica.model)
         self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise, writes)

@@ -359,6 +359,7 @@ class Session:
         It ends with the next one, or with the window.
         """
         assert self.step
+        self.step.complete_backward()
         for watcher in self._watchers:
             watcher.end_iteration(self.step)
         self.recorder.begin_iteration(self.step, one)
@@ -403,6 +404,7 @@ class Session:
     def end_window(self) -> None:
         """The script has completed the open window, if there is one. `next_window` calls this too."""
         if step := self.step:
+            step.complete_backward()
             self.step = None
             for watcher in self._watchers:
                 watcher.end_iteration(step)
@@ -528,6 +530,7 @@ class Session:
             for watcher in self._watchers:
                 watcher.end_training(left)
         self.step = None
+        self.gradients.abandon_backward()
         if error and diagnostics.restarts_after(self.setup, step or self._left, error):
             return self.backend.abandon()
         self._membership.leave(has_failed=error is not None)

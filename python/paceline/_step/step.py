@@ -121,6 +121,11 @@ class Step:
         return self._gradients.backward_passes
 
     @property
+    def joins_backward(self) -> bool:
+        """Whether the next backward pass shares its exchange, and so its weight, with the last one."""
+        return self._gradients.is_open
+
+    @property
     def needs_earlier_gradients(self) -> bool:
         """Whether an abort would drop gradients that the script has kept."""
         return self.window.start is Start.REPEATABLE and self._gradients.adds_to_earlier_step
@@ -232,12 +237,21 @@ class Step:
 
     # ---- the script calls its optimizer ----
 
+    def complete_backward(self) -> None:
+        """The script has made the backward passes of a batch. Their exchange ends, so its outcome is known."""
+        gradients, one = self._gradients, self._iteration
+        gradients.complete_backward()
+        if gradients.has_edited_open and one and 0 < one.weight < 1 and self.window.trains:
+            text = "the script has changed a gradient through a reference of its own, before the workers had averaged it"
+            self._backend.report(Effect.DIFFERENCE, "early_clipping", f"{text}. Read it from .grad after backward()")
+
     def should_step(self) -> bool:
         """Says whether an update would count now.
 
         If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of a
         suppressed call.
         """
+        self.complete_backward()
         is_suppressed = not self.may_commit
         # An iteration that only accumulates has no call of the optimizer to make up for.
         would_call_optimizer = self.ends_window or not self.allows_update

@@ -168,6 +168,7 @@ class UpdateGuard:
     def _announce_update(self) -> None:
         phase, step = self._session.phase, self._session.step
         if phase and step:
+            step.complete_backward()
             for watcher in phase.watchers:
                 watcher.before_update(step)
 

@@ -69,9 +69,11 @@ class _AuditPass:
     def after_backward(self, is_exchanged: bool) -> None:
         if is_exchanged:
             self._record(1.0)
-            self._closed, self._earlier = len(self.result.entries), None
         if self.stash:
             self.stash.swap_out()
+
+    def on_exchange(self) -> None:
+        self._closed, self._earlier = len(self.result.entries), None
 
     def before_update(self) -> None:
         """The step exchanges what is left, also gradients that were set by hand.
@@ -249,12 +251,13 @@ class Auditor(Watcher):
                     self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations
                 )
                 self._gradients.on_backward = self._pass.after_backward
+                self._gradients.on_exchange = self._pass.on_exchange
             self._began = self._gradients.work_time()
 
     def _close_window(self) -> None:
         self._iteration.close()
         self._pass, self._began, self._updated = None, None, set()
-        self._gradients.on_backward = None
+        self._gradients.on_backward = self._gradients.on_exchange = None
 
     def _send(self, step: Step) -> None:
         window, audit_pass, began = step.window, self._pass, self._began

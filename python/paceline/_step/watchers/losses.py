@@ -4,6 +4,7 @@ weights.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import threading
 from collections.abc import Callable, Iterable, Sequence
@@ -54,6 +55,27 @@ class _Mean(NamedTuple):
         return float((sums.std() / sums.mean()).nan_to_num() / samples**0.5)
 
 
+def _concatenated(terms: list[_Mean]) -> _Mean:
+    """Returns the mean over the labels of all terms."""
+    return terms[0]._replace(
+        on_host=sum(float(term.on_host) for term in terms),
+        weights=torch.cat([term.weights.flatten().to(terms[0].weights) for term in terms]),
+        has_class_weights=any(term.has_class_weights for term in terms),
+    )
+
+
+@dataclasses.dataclass
+class _Passes:
+    """The backward passes that share one exchange, such as those of a batch's micro-batches."""
+
+    iteration: Iteration
+    samples: int
+    are_several: bool = False
+    terms: list[_Mean] = dataclasses.field(default_factory=list)
+    weights: list[torch.Tensor] = dataclasses.field(default_factory=list)  # One for each pass with terms.
+    is_weighed: bool = False
+
+
 class _MarkedNode(Protocol):
     """A node of the autograd graph. PyTorch's own annotation declares `metadata` as a method, but it is a dict."""
 
@@ -74,8 +96,7 @@ class LossWeigher(Watcher):
         self._report = functools.cache(backend.report)
         # Whether a call of `paceline.weight` could help.
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1
-        # This window's iterations, their samples and terms, and `_is_weighed`.
-        self._seen: list[tuple[Iteration, int, list[_Mean], bool]] = []
+        self._seen: list[_Passes] = []  # This window's passes with terms.
         self._weights: list[torch.Tensor] = []  # Weights of this window's sub-batches.
         self._windows = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
@@ -85,6 +106,7 @@ class LossWeigher(Watcher):
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._step, self._iteration, self._samples = step, one, max(1, round(self._setup.division.samples_of(one)))
+        self._passes = _Passes(one, self._samples)
         self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
         _thread.weigher = self if self._setup.division.batch_size else None
 
@@ -155,6 +177,10 @@ class LossWeigher(Watcher):
             watcher.before_backward(roots)
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
+        if self._step.joins_backward:
+            self._passes.are_several = True
+        else:
+            self._passes = _Passes(self._iteration, self._samples)
         if self._has_terms and not self._is_left_to_script and not self._step.is_sum:
             self._weigh_backward(_reached(roots))
 
@@ -171,13 +197,13 @@ class LossWeigher(Watcher):
             self._windows += 1
         if not self._setup.checked_batch or not self._may_wait_for_device(step):
             return
-        for one, samples, terms, is_weighed in seen:
-            has_one_denominator = self._has_one_denominator(terms)
-            if is_weighed and has_one_denominator:  # The iteration's weight is exact.
+        for passes in seen:
+            if passes.is_weighed and self._has_one_denominator(passes.terms):  # The iteration's weight is exact.
                 continue
-            known_samples = samples if self._setup.order else 1
+            terms = [_concatenated(passes.terms)] if passes.are_several else passes.terms
+            known_samples = passes.samples if self._setup.order else 1
             if not all(term.is_even(known_samples) for term in terms):
-                self._handle_uneven(step, one, terms, is_weighed)
+                self._handle_uneven(step, passes.iteration, terms, passes.is_weighed and not passes.are_several)
 
     def _may_wait_for_device(self, step: Step) -> bool:
         """After the first windows, a step that sends no gradient must not wait for its denominators."""
@@ -199,7 +225,9 @@ class LossWeigher(Watcher):
     def _weigh_backward(self, nodes: set[_MarkedNode]) -> None:
         step, one = self._step, self._iteration
         terms: list[_Mean] = [node.metadata[_CROSS_ENTROPY] for node in nodes if _CROSS_ENTROPY in node.metadata]
-        if not terms and self._is_weighed:
+        if self._passes.are_several and bool(terms) != bool(self._passes.terms):
+            self._is_mixed = True
+        if not terms and self._is_weighed and not self._passes.are_several:
             step.weigh(one.weight)
         if not terms:
             return
@@ -210,8 +238,10 @@ class LossWeigher(Watcher):
         if self._windows < _FIRST_WINDOWS or self._windows.bit_count() == 1 or step.window.audit.number:
             self._is_mixed = _has_other_terms(nodes) or self._is_mixed
         self._is_weighed = self._needs_weight() and self._weigh(terms)
-        if one.weight:
-            self._seen.append((one, self._samples, terms, self._is_weighed))
+        if one.weight and not self._passes.terms:
+            self._seen.append(self._passes)
+        self._passes.terms += terms
+        self._passes.is_weighed = self._is_weighed
 
     def _check_count(self, term: _Mean, count: Callable[[], int | None]) -> None:
         """A model may ignore other labels than the adapter has assumed, such as its padding token."""
@@ -219,7 +249,7 @@ class LossWeigher(Watcher):
         if self._setup.division.accumulation == len(step.window.iterations) == 1:
             step.weigh(term.denominator.float().clamp(min=_NO_LABELS))
         elif (one.weight < 1 or step.window.step < _FIRST_WINDOWS) and float(term.on_host) != count():
-            self._seen.append((one, self._samples, [term], False))
+            self._seen.append(_Passes(one, self._samples, terms=[term]))
 
     def _weigh(self, terms: list[_Mean]) -> bool:
         """Returns False if the iteration still counts by its samples."""
@@ -237,7 +267,8 @@ class LossWeigher(Watcher):
             self._weights.append(weight)  # An adapter adds up these sub-batches by their samples.
             step.weigh(torch.stack(self._weights).sum())
             return False
-        step.weigh(weight)
+        self._passes.weights.append(weight)
+        step.weigh(functools.reduce(torch.add, self._passes.weights))
         return True
 
     def _handle_uneven(self, step: Step, one: Iteration, terms: list[_Mean], is_weighed: bool) -> None:
