@@ -89,6 +89,7 @@ Replica IncomingReplica::replica() const {
 nlohmann::json start_of(const protocol::Enroll& script) {
   nlohmann::json start = nlohmann::json::object();
   start["batching"] = parse_json_or_null(script.batching, kPeerJson);
+  start["units"] = script.global_batch;
   const auto& [training, growth, first_step, step, epoch, lingers] = script.phase;
   start["phase"] = {{"training", training}, {"growth", growth}, {"first_step", first_step},
                     {"step", step},         {"epoch", epoch},   {"lingers", lingers}};
@@ -105,7 +106,6 @@ core::Checkpoint to_checkpoint(const Replica& replica, const protocol::Enroll& s
   }
   nlohmann::json start = start_of(script);
   start.update({{"epoch", position.epoch},
-                {"units", script.global_batch},
                 {"backlog", std::move(backlog)},
                 {"has_optimizer", replica.has_optimizer},
                 {"is_exact", position.is_exact}});

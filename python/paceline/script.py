@@ -30,7 +30,7 @@ from torch.utils.hooks import RemovableHandle
 from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
-from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
+from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop, shares_micro_batches
 from paceline._agreement import data_set
 from paceline._base import advice, environment, saved_files, saved_folders, saving, versions
 from paceline._base.arguments import checked_count
@@ -65,8 +65,6 @@ __all__ = [
     "steps",
     "weight",
 ]
-
-_MIN_SLICED_BATCH = 4  # The slices of a smaller batch cannot follow the workers' speeds.
 
 OptimizerT = TypeVar("OptimizerT", bound=torch.optim.Optimizer)
 
@@ -322,18 +320,12 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     iterations of 4 samples, so a counter in the loop stays right. With `MicroBatchLoop` each worker trains 2 whole
     micro-batches.
     """
-    session, setup = current(), current().setup
+    session = current()
     is_accelerated = hasattr(loader, "gradient_state")
     leaves_windows_to_accelerate = is_accelerated and loader.gradient_state.num_steps > 1
     if leaves_windows_to_accelerate:
         accumulation = loader.gradient_state.num_steps
-    divides_micro_batches = accumulation > 1 and not (setup.keeps_batches_whole and setup.settings.policy)
-    if divides_micro_batches and setup.depends_on_iteration_count:
-        inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
-        own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
-        divides_micro_batches = not setup.settings.exact and (
-            leaves_windows_to_accelerate or 0 < own < _MIN_SLICED_BATCH
-        )
+    divides_micro_batches = shares_micro_batches(session.setup, loader, accumulation)
     if is_accelerated:
         versions.require("accelerate")
         has_micro_batches = divides_micro_batches and leaves_windows_to_accelerate
@@ -569,7 +561,7 @@ def should_step() -> bool:
     In a run it is false in iterations that do not count, so it also suits other work that you do once for each step.
 
     With `depends_on_iteration_count=False`, each worker's loop gets only its own micro-batches from the first call on.
-    Divide your loss as you do alone. Batches of fewer than 4 samples need that argument only under `--exact`.
+    Divide your loss as you do alone.
 
     Examples
     --------

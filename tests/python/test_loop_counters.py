@@ -152,27 +152,41 @@ def test_a_loop_that_asks_trains_with_little_memory(monkeypatch, habit):
 
 
 def test_a_loop_may_replace_its_gradients_after_each_micro_batch():
-    script = Script("copies", batch_size=1, window=4)
+    script = Script("declares copies", batch_size=1, window=4)
     assert_as_alone(FakeRun(lambda step: [3, 1]).train(script, 2), script)
 
 
 @pytest.mark.parametrize("habits", ["counts ignores_answer", "clears"])
 def test_a_loop_that_only_seems_to_ask_is_refused(habits):
     with pytest.raises(paceline.InvalidArgument, match="only some micro-batches"):
-        FakeRun(lambda step: [2, 2]).train(Script(habits, batch_size=1, window=4), 2)
+        FakeRun(lambda step: [2, 2]).train(Script(f"declares {habits}", batch_size=1, window=4), 2)
 
 
 @pytest.mark.parametrize("habits", ["counts", "counts across_epochs"])
 def test_a_loop_that_never_asks_keeps_its_windows_and_hears_of_should_step(habits):
-    script, run = Script(habits, batch_size=2, window=4), FakeRun(lambda step: [3, 2, 3])
+    script, run = Script(f"declares {habits}", batch_size=2, window=4), FakeRun(lambda step: [3, 2, 3])
     assert_as_alone(run.train(script, 3), script)
     assert (Effect.NOTE, "should_step") in run.findings and OWN_COUNT not in run.findings
 
 
-def test_under_exact_only_a_declared_loop_gets_other_iterations():
-    script, run = Script("exact by_count", batch_size=2, window=4), FakeRun(lambda step: [1, 1])
+@pytest.mark.parametrize("habit", ["", "exact"])
+def test_only_a_declared_loop_gets_other_iterations(habit):
+    script, run = Script(f"{habit} by_count", batch_size=2, window=4), FakeRun(lambda step: [1, 1])
     assert_as_alone(run.train(script, 2), script)
-    assert "--exact" in run.findings[Effect.WAITS, "own_count"] and OWN_COUNT not in run.findings
+    assert OWN_COUNT not in run.findings and ((Effect.WAITS, "own_count") in run.findings) == bool(habit)
+
+
+def test_a_loop_that_may_count_hears_before_its_first_batch_how_to_share_single_samples():
+    def script(session):
+        api._script.session, model, loader = session, nn.Linear(1, 1), DataLoader(torch.ones(8, 1))
+        paceline.prepare(model, torch.optim.SGD(model.parameters()), loader, gradient_accumulation_steps=4)
+        next(iter(loader))
+        return session.setup.division.global_batch
+
+    assert (run := FakeRun(lambda step: [1])).train(script, 1) == [1]
+    assert "add --accept-difference counter" in run.findings[Effect.NOTE, "should_step"]
+    assert (run := FakeRun(lambda step: [4])).train(script, 1, accepted_topics=["counter"]) == [4]
+    assert not run.findings
 
 
 def test_a_loop_without_a_loader_steps_after_its_backward_passes():
@@ -294,7 +308,7 @@ def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(mon
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
     run = FakeRun(lambda step: [4, 4] if step else [8], background_audit=True)
-    assert run.train(script, 2) == [6, 8] and "--exact" in run.findings[OWN_COUNT]
+    assert run.train(script, 2) == [6, 8] and OWN_COUNT in run.findings
 
 
 @pytest.mark.parametrize(("habit", "kind"), [("by_count", "own_schedule"), ("decays", "own_update")])

@@ -186,6 +186,8 @@ class LoaderLoop:
                 "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
                 "Write logs and scores under `if paceline.is_main():`"
             )
+        if window and session.setup.division.keeps_iterations:
+            self._advise()
         while window:
             if not session.cursor.follows_windows:
                 window = self._align(window)
@@ -254,20 +256,27 @@ class LoaderLoop:
         return window
 
     def _advise(self) -> None:
+        """Says how the workers can share whole batches of a step, if that would be faster."""
         session, setup, division = self._session, self._session.setup, self._session.setup.division
-        accumulation = division.accumulation * session.progress.period
+        accumulation = division.accumulation * max(1, session.progress.period)
         min_samples = max(division.min_samples, session.cursor.rule.multiple, session.cursor.rule.min_part)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * min_samples
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
-        if accumulation == 1 or not is_slow or setup.settings.policy:
+        if accumulation == 1 or not is_slow or setup.settings.policy or self._is_advised:
             return
+        if division.keeps_iterations and setup.settings.run_is_resumed:  # It keeps the checkpoint's division.
+            return
+        allow = advice.declaration()
+        if (division.batch_size == 1 or setup.keeps_batches_whole) and not setup.settings.exact:
+            allow = f"add --accept-difference counter, or {allow}"
         if advice.caller == "script":
-            fix = (
-                "That needs `if paceline.should_step():`, and "
-                f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
-            )
+            fix = "Step under `if paceline.should_step():`"
+            if division.accumulation < accumulation:
+                fix += f", and give paceline.prepare() gradient_accumulation_steps={accumulation}"
+            if division.keeps_iterations and setup.may_count:
+                fix += f". If the loop depends on no counter, also {allow}"
         elif advice.caller == "Accelerate" and division.keeps_iterations and division.accumulation > 1:
-            fix = f"If the loop depends on no counter, {advice.declaration()}"
+            fix = f"If the loop depends on no counter, {allow}"
         else:
             return
         self._is_advised = True

@@ -10,16 +10,39 @@ from collections.abc import Iterable, Iterator
 
 import torch
 from torch.optim import Optimizer
+from torch.utils.data import DataLoader
 
 from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
+from paceline._agreement.batching import ask_division
 from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._data.division import Iteration
+from paceline._data.prefetcher import loader_inside
 from paceline._data.stream import is_stream
 from paceline._step.session import Session
+from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
+
+
+def shares_micro_batches(setup: Setup, loader: object, accumulation: int) -> bool:
+    """Says whether each worker gets only some batches of a step. Otherwise it gets a part of each batch.
+
+    A loop that may count its batches needs a part of each, unless its user accepts a wrong count.
+    """
+    settings = setup.settings
+    if accumulation == 1 or (setup.keeps_batches_whole and settings.policy):
+        return False
+    # A checkpoint names its samples by their positions in a step, so a resume must divide the steps as before.
+    if settings.run_is_resumed and (before := ask_division(settings, setup.phase.training)) is not None:
+        return before
+    if not setup.depends_on_iteration_count:
+        return True
+    inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
+    batch_size = getattr(getattr(inner, "batch_sampler", None), "batch_size", None)
+    is_accepted = "counter" in settings.accepted_topics and not settings.exact
+    return is_accepted and (batch_size == 1 or setup.keeps_batches_whole)
 
 
 class _KeptGradient:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import time
+from typing import Any
 
 from paceline._base import environment
 from paceline._base.environment import Settings
@@ -74,8 +75,28 @@ def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | 
     worker of the first machine may be the first worker itself. It waits only if it needs the length of a checkpoint's
     epochs, because it may have other data.
     """
-    began = answered = time.monotonic()
     needs_checkpoint = waits and settings.is_resumed and "data" in settings.accepted_topics
+    status = _await_batching(settings, waits, needs_checkpoint)
+    limits = (worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank)
+    return _batching_in(status, training), next(limits, None) or 0
+
+
+def ask_division(settings: Settings, training: int) -> bool | None:
+    """Says whether a resumed run gives each worker only some batches of a step. None means that it does not say."""
+    status = _await_batching(settings, waits=True, needs_checkpoint=settings.is_resumed)
+    batching = _batching_in(status, training)
+    positions = status["batching"].get("positions") if batching else None
+    return positions > max(1, batching.batch_size) if batching and isinstance(positions, int) else None
+
+
+def _batching_in(status: dict[str, Any], training: int) -> Batching | None:
+    batching = Batching.from_json(status.get("batching"))
+    return batching if batching and status["batching"].get("training", 0) == training else None
+
+
+def _await_batching(settings: Settings, waits: bool, needs_checkpoint: bool) -> dict[str, Any]:
+    """Returns the run's status, which is empty if the run does not answer."""
+    began = answered = time.monotonic()
     while settings.folder:
         awaits_checkpoint = needs_checkpoint and time.monotonic() < began + _CHECKPOINT_TIMEOUT
         try:
@@ -85,14 +106,9 @@ def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | 
             if not awaits_checkpoint and not may_still_answer:
                 break
         else:
-            answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
+            answered = time.monotonic()
             may_wait = awaits_checkpoint or (waits and settings.is_remote)
-            if batching or not may_wait or status.get("phase") != "starting":
-                limits = (
-                    worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank
-                )
-                if batching and status["batching"].get("training", 0) != training:
-                    batching = None
-                return batching, next(limits, None) or 0
+            if Batching.from_json(status.get("batching")) or not may_wait or status.get("phase") != "starting":
+                return status
         time.sleep(_POLL_SECONDS)  # The run does not announce its first worker.
-    return None, 0
+    return {}

@@ -59,6 +59,6 @@ def shared_accumulation() -> str | None:
     return {
         "script": "give paceline.prepare() gradient_accumulation_steps=N and depends_on_iteration_count=False, "
         "and step under `if paceline.should_step():`",
-        "Accelerate": accumulation(),
+        "Accelerate": f"{accumulation()}, and add --accept-difference counter",
         "Trainer": "set gradient_accumulation_steps, or Lightning's accumulate_grad_batches",
     }.get(caller)

@@ -162,12 +162,7 @@ class CounterWatch(Watcher):
         settings = self._setup.settings
         if settings.policy not in ("", "bsp") and not settings.is_main_now:  # It gets the main script's rates.
             return
-        text = f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}"
-        # Under --exact, the workers can only slice each micro-batch.
-        can_slice = self._setup.checked_batch > 0
-        if mismatch is Mismatch.MICRO_BATCHES and can_slice and not (settings.policy or settings.merge):
-            text += ". With --exact, each worker runs all iterations"
-        self._report_count(text)
+        self._report_count(f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}")
 
     def _note_position(self, step: int) -> None:
         was_idle = self._tracker.move_to(step)
