@@ -627,7 +627,10 @@ def epoch_loss(alone: float | torch.Tensor) -> float:
     0.25
     """
     mean = current().loss_report.mean() if in_run() and current().has_joined else None
-    return float(alone) if mean is None else mean
+    if mean is None:
+        return float(alone)
+    current().loss_report.own_sums.are_replaced = True
+    return mean
 
 
 def save(obj: object, path: str | os.PathLike[str]) -> None:

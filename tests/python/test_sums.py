@@ -140,3 +140,35 @@ def test_the_run_names_a_scheduler_that_gets_different_values(follows, is_compar
     run.train(lambda session: script(session, follows=follows), 3 if is_compared else 2)
     found = {finding for finding, text in run.findings.items() if "ReduceLROnPlateau" in text}
     assert found == ({(Effect.NOTE, kind), (Effect.UNCHECKED, kind)} if kind else set())
+
+
+READS = {
+    "item": lambda loss, number: loss.item(),
+    "float": lambda loss, number: float(loss),
+    "detach": lambda loss, number: loss.detach() * 8,
+    "now and then": lambda loss, number: number % 4 or loss.item(),
+    "never": lambda loss, number: None,
+}
+
+
+@pytest.mark.filterwarnings("ignore:Converting a tensor with requires_grad")
+@pytest.mark.parametrize(
+    "read, later, is_unchecked",
+    [*((read, [8, 0], read in ("item", "float", "detach")) for read in READS), ("item", [6, 2], False)],
+)
+def test_a_share_that_jumps_leaves_a_loop_that_reads_its_loss_unchecked(read, later, is_unchecked):
+    def reading(session):
+        model, loader = torch.nn.Linear(3, 2), DataLoader(torch.ones(32, 3), 8)
+        session.add(model, optimizer := torch.optim.Adam(model.parameters()))
+        LoaderLoop(session, loader, 1)
+        for _ in range(3):
+            for number, x in enumerate(loader):
+                loss = torch.nn.functional.cross_entropy(model(x), x[:, 0].long())
+                READS[read](loss, number)
+                (loss / 2).backward()
+                optimizer.step()
+
+    (run := FakeRun(lambda step: [5, 3] if step < 8 else later)).train(reading, 2)
+    text = run.findings.get((Effect.UNCHECKED, "own_sums"), "")
+    assert ("62% of the samples in epoch" in text and "100% in epoch" in text) == is_unchecked == bool(text)
+    assert "item" not in vars(torch.Tensor)

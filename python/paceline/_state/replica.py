@@ -67,6 +67,10 @@ class Progress:
         """Whether the script accumulates gradients across the run's steps."""
         return self.period > 1 or not self.is_aligned
 
+    def updates_in(self, steps: int) -> int:
+        """Converts steps to the optimizer steps that they have begun. Messages name only those."""
+        return -(-steps // max(1, self.period))
+
     def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
         """This worker has made the step."""
         self.step = max(self.step, step + 1)

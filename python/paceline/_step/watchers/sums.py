@@ -7,7 +7,6 @@ Their values are sent with the gradients and the replica, so no worker waits for
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import math
 import threading
@@ -22,12 +21,14 @@ from paceline import _compat, _patches
 from paceline._base import advice
 from paceline._base.backend import Backend, report_unchecked
 from paceline._base.process import logger
+from paceline._data.division import Iteration
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
 from paceline._step.gradients import GradientAverager, ScheduleFlags
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
+from paceline._step.watchers.own_sums import OwnSums
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
 
@@ -52,15 +53,6 @@ class _Session(telemetry.SessionState, Protocol):
     def gradients(self) -> GradientAverager: ...
 
 
-@dataclasses.dataclass
-class _Share:
-    """This worker's samples in one epoch."""
-
-    position: tuple[int, int] | None = None  # The training and the epoch.
-    first_index: int = 0  # Its first step there. A resumed script begins inside an epoch.
-    batches: float = 0.0  # Its samples, in batches of the script.
-
-
 class LossReport(Watcher):
     """Adds each step's loss to the replica's `EpochLoss`, and records it for the dashboard.
 
@@ -75,8 +67,7 @@ class LossReport(Watcher):
         self._pending_line = ""  # The newest line, if it has come too soon after the one before.
         self._lines = 0
         self._printed_at = 0.0
-        self._share = _Share()
-        self._has_named_share = False
+        self.own_sums = OwnSums()
 
     def mean(self) -> float | None:
         """Returns the mean loss of the script's epoch so far.
@@ -102,6 +93,14 @@ class LossReport(Watcher):
         if not self.is_shared and self._has_other_workers(step.window):
             self.is_shared = True
 
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        setup = self._session.setup
+        if setup.has_own_loop and setup.order and step.window.trains and setup.settings.is_main_now:
+            self.own_sums.reads.begin_iteration()
+
+    def end_iteration(self, step: Step) -> None:
+        self.own_sums.reads.end_iteration(step.has_trained)
+
     def pause_window(self, step: Step) -> None:
         _thread.gradients = None
 
@@ -110,7 +109,7 @@ class LossReport(Watcher):
         window, setup, replica = step.window, self._session.setup, self._session.replica
         if not (setup.order and window.assignment and step.counts) or step.is_failed:
             return
-        self._count_own_samples(window)
+        self.own_sums.count(setup, window)
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
         epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "synchronous") or setup.has_groups
@@ -134,6 +133,8 @@ class LossReport(Watcher):
 
     def end_loop(self, is_early: bool = False) -> None:
         session = self._session
+        if not is_early:
+            self.own_sums.end_epoch(session.setup, session.backend, session.cursor.epoch)
         position, mean = (session.setup.phase.training, session.cursor.epoch), self.mean()
         if mean is None or position == self._ended or not (self.is_shared and session.setup.settings.is_main_now):
             return
@@ -141,10 +142,10 @@ class LossReport(Watcher):
         scope = "all workers" if self.covers_all() else "estimated from a part of the samples"
         if loss.has_several_losses:
             scope += ", sum of the backward passes of a batch"
-        part = f"steps 1 to {loss.steps} of " if is_early and loss.steps < session.setup.epoch_steps else ""
+        part = f"steps 1 to {session.progress.updates_in(loss.steps)} of " if is_early and loss.steps < session.setup.epoch_steps else ""
         self._ended, self._pending_line = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
-            self._pending_line += self._name_share_once(position, loss.steps)
+            self._pending_line += self.own_sums.describe(session.setup, session.cursor.epoch)
             self._print()
 
     def leave_loop(self) -> None:
@@ -160,26 +161,7 @@ class LossReport(Watcher):
 
     def close(self) -> None:
         _thread.gradients = None
-
-    def _count_own_samples(self, window: Window) -> None:
-        position = self._session.setup.phase.training, window.epoch
-        if position != self._share.position:
-            self._share = _Share(position, window.index)
-        if window.trains:
-            self._share.batches += window.weight
-
-    def _name_share_once(self, position: tuple[int, int], steps: int) -> str:
-        """Returns a sentence for the first epoch in which the script's own loop has got only a part of each step."""
-        setup, own = self._session.setup, self._share
-        if self._has_named_share or not setup.has_own_loop or position != own.position:
-            return ""
-        accumulation = setup.division.accumulation
-        batches = min(steps * accumulation, setup.epoch_batches) - own.first_index * accumulation
-        share = own.batches / max(1, batches)
-        if round(share, 2) >= 1:
-            return ""
-        self._has_named_share = True
-        return f". The loop's own sums cover only this worker's share, as under DDP: {share:.0%} of the samples"
+        self.own_sums.reads.end_iteration(has_trained=False)
 
     def _has_other_workers(self, window: Window) -> bool:
         session = self._session
