@@ -272,7 +272,7 @@ Result<int> coordinate(RunProcess& process) {
   auto checkpoint = find_checkpoint(process);
   if (!checkpoint) return fail(checkpoint.error());
   if (const auto& from = *checkpoint; from && start.term == 0)
-    process.send(Notice{cat("resuming from ", from->position_text(), ": ", from->file)});
+    process.send(Notice{cat("resuming from ", from->file)});
   auto options = store::coordinator_options(config);
   if (start.has_trained) options.quorum = {.timeout = options.quorum.timeout};
   options.machines = start.machines;

@@ -47,7 +47,7 @@ void TelemetrySender::describe(protocol::Telemetry worker) {
 // No peer sends a worker a Telemetry, so one can serve as the request.
 void TelemetrySender::flush() {
   const MutexLock lock(mutex_);
-  if (post_ && !metrics_.empty()) post_(core::Received{kCoordinator, protocol::Telemetry{}, {}});
+  if (post_) post_(core::Received{kCoordinator, protocol::Telemetry{}, {}});
 }
 
 void TelemetrySender::attach(std::function<void(core::Input)> post) {

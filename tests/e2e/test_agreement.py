@@ -115,7 +115,7 @@ def test_a_resume_refuses_other_data_and_follows_an_edit(tmp_path, engine):
 
     edited, summary = run(48, 0.001, epochs, options=["--resume", "latest", "--accept-difference", "data"])
     assert edited.returncode == 0 and "skipped steps" not in edited.stderr, edited.stderr
-    assert re.search(rf"resuming from step {step}: \S+\.safetensors", edited.stderr), edited.stderr
+    assert re.search(r"resuming from \S+\.safetensors", edited.stderr), edited.stderr
     assert list(map(float, edited.stdout.split()[-2:])) == pytest.approx([epochs - 1, 0.001 / epochs])
     (reason,) = (reason["text"] for reason in summary["differences"] if reason["kind"] == "edit")
     assert "is 48 now, but 40" in reason and "is 0.001 now, but 0.1" in reason and summary["batches"] == 5 * epochs

@@ -442,16 +442,17 @@ class Heard:
     """Stands in for `TelemetrySender` on all workers, and averages their values as the coordinator does."""
 
     def __init__(self):
-        self.values, self.lengths = {}, set()
+        self.values, self.lengths, self.described, self.flushed = {}, set(), None, None
 
     def add(self, name, step, value, weight):
         self.values.setdefault(name.decode(), {}).setdefault(step, []).append((value, weight))
 
     def describe(self, device, memory, memory_total, total_steps, epoch_steps, first_step, step_batches):
         self.lengths.add((total_steps, epoch_steps))
+        self.described = first_step, step_batches
 
     def flush(self):
-        pass
+        self.flushed = self.described
 
     def means(self, name):
         steps = sorted(self.values[name].items())

@@ -84,6 +84,22 @@ def test_a_loop_reports_its_backward_loss_until_it_logs_its_own(accumulation, is
     assert heard.means("loss") == {steps: -1, 2 * steps: -1}
 
 
+def test_the_run_can_count_the_optimizer_steps_of_a_loop_that_accumulates_by_hand():
+    """The last window of each epoch has one batch of three."""
+    session, heard, model = sparse_session(range(28)), Heard(), torch.nn.Linear(1, 1)
+    session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
+    LoaderLoop(session, loader := DataLoader(torch.ones(7, 1)), 1)
+    session.recorder.start(heard)
+    for epoch in range(4):
+        for number, batch in enumerate(loader, 1):
+            assert number < 4 or heard.flushed[1] == 3
+            model(batch).sum().backward()
+            if number % 3 == 0 or number == 7:
+                optimizer.step()
+        first_step, step_batches = heard.flushed
+        assert first_step + session.progress.step // step_batches == 3 * (epoch + 1)
+
+
 def test_a_value_after_the_loop_weighs_the_samples_of_the_epoch():
     heard = Heard()
     FakeRun(lambda step: [8, 0] if step % 6 else [2, 6]).train(lambda session: script(session, heard), 2)

@@ -130,6 +130,8 @@ class Recorder:
         self._first_epoch: tuple[int, int] | None = None  # The epoch and its first step.
         self._due = 0.0
         self._offset = 0  # Optimizer steps of earlier trainings.
+        self._period = 0  # `Progress.period` as the run knows it.
+        self._lead = 0  # Optimizer steps that the run's steps do not explain, for example after short windows.
 
     def start(self, sender: TelemetrySender) -> None:
         """The session has joined the run."""
@@ -209,7 +211,11 @@ class Recorder:
             self._before = self._weight, session.progress.updates if is_made else None
         if is_made:
             self._close(session.progress.updates)
-        if window.is_last(session.setup):
+        progress = session.progress
+        if step.has_updated and progress.period > 1:
+            self._lead = progress.updates - (progress.step - progress.run_start) // progress.period
+        # Until the run knows the period, it takes each batch for an optimizer step.
+        if window.is_last(session.setup) or max(1, self._period) != max(1, progress.period):
             self.flush()
         else:
             self._send(waits=False)
@@ -280,11 +286,8 @@ class Recorder:
         name, used, total = _device(next(parameters, torch.empty(0)).device)
         steps, epoch_steps = self._lengths()
         steps = min(filter(None, (steps, self._session.setup.settings.max_steps)), default=0)
-        first = (
-            max(0, self._offset + progress.run_start // max(1, progress.period))
-            if self._offset
-            else max(0, progress.run_start)
-        )
+        self._period = progress.period
+        first = max(0, self._offset + (self._lead if progress.period > 1 else progress.run_start))
         # A longer training, such as `paceline.epochs(sys.maxsize)`, counts as endless.
         total_steps = self._offset + steps if 0 < steps < MAX_COUNT else 0
         self._sender.describe(name.encode()[:_MAX_NAME], used, total, total_steps, epoch_steps, first, progress.period)
