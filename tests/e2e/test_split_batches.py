@@ -99,7 +99,15 @@ for position, _ in enumerate(loader):
 @pytest.mark.full
 def test_steps_stay_whole_if_the_loop_picks_its_data_by_its_position(tmp_path):
     """The other worker is faster, but the main script's position is right only if it makes each step."""
-    _, summary, weights = run(tmp_path, CACHED, "-n", 2, "--step-floor-ms", "60,40", engine=[*FORCE_SHARING, "--accept-difference", "counter"])
+    _, summary, weights = run(
+        tmp_path,
+        CACHED,
+        "-n",
+        2,
+        "--step-floor-ms",
+        "60,40",
+        engine=[*FORCE_SHARING, "--accept-difference", "counter"],
+    )
     torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
     assert summary["audits"] == {"passed": 0, "failed": 1} and summary["exact"]
 

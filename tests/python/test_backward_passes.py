@@ -102,10 +102,13 @@ def test_only_one_worker_may_look_at_its_gradients():
 @pytest.mark.parametrize("first, is_named", [([12, 0], False), ([9, 3], True)])
 def test_a_script_that_keeps_its_gradients_gets_their_mean_when_backward_returns(first, is_named):
     def keep(model):
-        model.gradients = [torch.zeros_like(parameter) for parameter in model.parameters()]
-        for parameter, gradient in zip(model.parameters(), model.gradients):
-            parameter.grad = gradient
-        return model
+        def forward(inputs):
+            model.gradients = [torch.zeros_like(parameter) for parameter in model.parameters()]
+            for parameter, gradient in zip(model.parameters(), model.gradients):
+                parameter.grad = gradient
+            return model(inputs)
+
+        return forward
 
     def clamp(model):
         for gradient in model.gradients:

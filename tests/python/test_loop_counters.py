@@ -185,7 +185,7 @@ def test_a_loop_that_may_count_hears_before_its_first_batch_how_to_share_single_
 
     assert (run := FakeRun(lambda step: [1])).train(script, 1) == [1]
     assert "add --accept-difference counter" in run.findings[Effect.NOTE, "should_step"]
-    assert (run := FakeRun(lambda step: [4])).train(script, 1, accepted_topics=["counter"]) == [4]
+    assert (run := FakeRun(lambda step: [4])).train(script, 1, accept_difference="counter") == [4]
     assert not run.findings
 
 

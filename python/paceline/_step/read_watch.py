@@ -45,7 +45,9 @@ class ReadWatch:
             _undos.popitem()[1]()
 
     def before_access(self, tensor: torch.Tensor) -> None:
-        is_script = threading.get_ident() == self._thread and not (_compat.is_in_backward() or _compat.is_in_compiler())
+        is_script = threading.get_ident() == self._thread and not (
+            _compat.is_in_backward() or _compat.is_in_compiler()
+        )
         if is_script and id(tensor) in self._ids:
             self.disarm()
             self._on_read()

@@ -242,7 +242,9 @@ class Step:
         gradients, one = self._gradients, self._iteration
         gradients.complete_backward()
         if gradients.has_edited_open and one and 0 < one.weight < 1 and self.window.trains:
-            text = "the script has changed a gradient through a reference of its own, before the workers had averaged it"
+            text = (
+                "the script has changed a gradient through a reference of its own, before the workers had averaged it"
+            )
             self._backend.report(Effect.DIFFERENCE, "early_clipping", f"{text}. Read it from .grad after backward()")
 
     def should_step(self) -> bool:

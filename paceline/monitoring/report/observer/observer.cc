@@ -374,7 +374,8 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["checkpoint_problem"] = stats.checkpoints.problem;
   status["batching"] = field(start, "batching");
   if (status["batching"].is_object())  // A resumed script must divide its steps as before.
-    status["batching"]["positions"] = field(start, config.is_lockstep() ? "units" : "batch_positions");
+    status["batching"]["positions"] =
+        field(start, config.is_lockstep() ? "units" : "batch_positions");
   status["workers"] = workers_json(now, stats, batch_samples, hosts);
   status["partitions"] = partitions_.to_json(stats, field(status, "workers"));
   status["partition_wait_seconds"] = partitions_.waited_seconds();

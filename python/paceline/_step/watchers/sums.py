@@ -142,7 +142,11 @@ class LossReport(Watcher):
         scope = "all workers" if self.covers_all() else "estimated from a part of the samples"
         if loss.has_several_losses:
             scope += ", sum of the backward passes of a batch"
-        part = f"steps 1 to {session.progress.updates_in(loss.steps)} of " if is_early and loss.steps < session.setup.epoch_steps else ""
+        part = (
+            f"steps 1 to {session.progress.updates_in(loss.steps)} of "
+            if is_early and loss.steps < session.setup.epoch_steps
+            else ""
+        )
         self._ended, self._pending_line = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
             self._pending_line += self.own_sums.describe(session.setup, session.cursor.epoch)
