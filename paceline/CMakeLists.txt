@@ -1,7 +1,7 @@
 # The top folder has added base/, the policies and the codes, which also build without the rest.
 # tools/check_layers.py says which folder may use which.
 foreach(folder
-    processing optim compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store cuda
+    processing optim compression protocol core audit parameter_server parameter_server/push/coded lockstep cluster os net store cuda
     monitoring/report monitoring/dashboard runtime monitoring/server
     trainers/catalog trainers/images trainers/tabular trainers/prepared trainers/eigen trainers/custom
     python_bridge trainers/libtorch launch cli sim experiments)
@@ -28,7 +28,7 @@ elseif(CMAKE_BUILD_TYPE STREQUAL Quick)
   add_library(common_headers OBJECT ${CMAKE_CURRENT_BINARY_DIR}/common_headers.cc)
   target_link_libraries(common_headers PRIVATE paceline_options nlohmann_json::nlohmann_json)
   target_precompile_headers(common_headers PRIVATE <chrono> <deque> <fstream> <future> <set> <variant> <nlohmann/json.hpp> <tl/expected.hpp>)
-  set(modules sync protocol core parameter_server coded lockstep cluster os store cuda report dashboard runtime monitor catalog tabular prepared worker python_bridge launch hosting cli sim compare experiments)
+  set(modules sync protocol core audit parameter_server coded lockstep cluster os store cuda report dashboard runtime monitor catalog tabular prepared worker python_bridge launch hosting cli sim compare experiments)
   list(TRANSFORM modules PREPEND paceline_)
   foreach(target paceline paceline-experiments ${modules})
     target_precompile_headers(${target} REUSE_FROM common_headers)

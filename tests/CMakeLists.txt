@@ -10,7 +10,7 @@ target_link_libraries(try_quorum PRIVATE paceline_compare)
 set(helpers try_quorum optim_reference quick_worker audit_judge)
 
 add_executable(audit_judge device/audit_judge.cc)
-target_link_libraries(audit_judge PRIVATE paceline_lockstep)
+target_link_libraries(audit_judge PRIVATE paceline_audit)
 
 add_executable(optim_reference optim/optim_reference.cc)
 target_link_libraries(optim_reference PRIVATE paceline_optim)

@@ -23,10 +23,11 @@ MAY_INCLUDE = {
     **{folder: {"base"} for folder in ("sync", "coding", "protocol")},
     **{folder: {"kernels", "base", "processing"} for folder in ("optim", "compression")},
     "core": PURE,
+    "audit": PURE,
     # Neither engine includes the other.
     "parameter_server": PURE,
     "parameter_server/push/coded": PURE | CODES | {"parameter_server"},
-    "lockstep": PURE,
+    "lockstep": PURE | {"audit"},
     "cluster": PURE,
     "sim": PURE | CODES | {"parameter_server", "lockstep", "cluster"},
     "os": {"base"},

@@ -22,6 +22,7 @@ PURE = {
     "protocol": "protocol",
     "core": "core",
     "parameter_server": "parameter_server",
+    "audit": "audit",
     "lockstep": "lockstep",
     "cluster": "cluster",
     "coded": "parameter_server/push/coded",

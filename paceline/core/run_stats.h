@@ -179,6 +179,15 @@ bool is_statistical(const Difference& difference);
 // A list of reasons is bounded, and keeps the first reason of each kind. Returns true for that one.
 bool add_reason(std::vector<Difference>& reasons, Difference reason);
 
+struct AuditStats {
+  std::uint64_t passed = 0;
+  std::uint64_t failed = 0;
+  std::optional<protocol::Range> shared = {};  // Shared steps since the last audit with a result.
+  std::string warning = {};                    // Why the last audit has no result, or empty.
+  double tolerance = 0;  // Largest relative error that a passed audit would have accepted.
+  bool operator==(const AuditStats&) const = default;
+};
+
 struct PushStats {
   std::uint64_t applied = 0;
   std::uint64_t dropped = 0;
@@ -191,6 +200,8 @@ struct PushStats {
   std::uint64_t clock_gap_max = 0;
   std::vector<Difference> differences = {};  // Why the updates are not the steps of one machine.
   std::vector<Difference> unchecked = {};    // Possible differences that a script has reported.
+  AuditStats audits = {};                    // Those that the scripts have made alone.
+  protocol::AuditResult audit_result = protocol::AuditResult::None;
   bool operator==(const PushStats&) const = default;
 };
 
@@ -265,15 +276,6 @@ struct Stall {
   Duration cost{};                         // Their wait, and their aborted step.
   std::optional<Duration> away = {};       // Time from `at` until its script was back.
   bool operator==(const Stall&) const = default;
-};
-
-struct AuditStats {
-  std::uint64_t passed = 0;
-  std::uint64_t failed = 0;
-  std::optional<protocol::Range> shared = {};  // Shared steps since the last audit with a result.
-  std::string warning = {};                    // Why the last audit has no result, or empty.
-  double tolerance = 0;  // Largest relative error that a passed audit would have accepted.
-  bool operator==(const AuditStats&) const = default;
 };
 
 // The times from which the run computes its speed-up, in seconds.

@@ -11,6 +11,8 @@
 namespace paceline::core {
 namespace {
 
+constexpr const char* kUnknownHistory = "the checkpoint does not say how it was trained";
+
 // The verdict has one reason of each kind, which names all such edits.
 void add_edits(const RunStats& stats, const char* kind, std::vector<Difference>& reasons) {
   std::vector<std::string> texts;
@@ -54,6 +56,15 @@ std::vector<Difference> unchecked_of(const LockstepStats& lockstep) {
   return all;
 }
 
+// A script reports by itself that it has trained a part without a passed audit.
+std::vector<Difference> unchecked_on_servers(const RunStats& stats) {
+  std::vector<Difference> all;
+  if (stats.samples.before > 0) all.push_back({"checkpoint", kUnknownHistory});
+  if (!stats.model.optimizer_problem.empty())
+    all.push_back({"optimizer_state", stats.model.optimizer_problem});
+  return all;
+}
+
 nlohmann::json reasons_json(const std::vector<Difference>& reasons) {
   nlohmann::json texts = nlohmann::json::object();
   for (const Difference& reason : reasons) texts[reason.kind] = reason.text;
@@ -76,12 +87,7 @@ bool read_reasons(const nlohmann::json& start, const char* key, std::vector<Diff
 Assessment assess(const RunStats& stats) {
   using enum Assessment::Verdict;
   Assessment found{.differences = differences_of(stats)};
-  if (stats.lockstep) {
-    found.unchecked = unchecked_of(*stats.lockstep);
-  } else if (std::ranges::all_of(found.differences, is_statistical)) {
-    found.unchecked = {
-        {"policy", "--sync makes no audits, and takes the loss for a mean over samples or tokens"}};
-  }
+  found.unchecked = stats.lockstep ? unchecked_of(*stats.lockstep) : unchecked_on_servers(stats);
   for (const Difference& reason : stats.pushes.unchecked) add_reason(found.unchecked, reason);
   add_edits(stats, kUncheckedEdit, found.unchecked);
   if (stats.samples.applied <= stats.samples.before) {
@@ -113,8 +119,7 @@ void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& lockstep) {
   const nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
   if (!read_reasons(start, "differences", lockstep.differences) ||
       !read_reasons(start, "unchecked", lockstep.unchecked)) {
-    add_reason(lockstep.unchecked,
-               {"checkpoint", "the checkpoint does not say how it was trained"});
+    add_reason(lockstep.unchecked, {"checkpoint", kUnknownHistory});
   }
 }
 

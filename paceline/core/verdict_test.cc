@@ -52,6 +52,17 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
   }
 }
 
+TEST(Verdict, TheParameterServerEarnsSameUnlessItHasResumedOrAScriptHasDoubts) {
+  RunStats stats;
+  stats.samples.applied = 5;
+  EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Same);
+  stats.samples.before = 2;
+  EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Unchecked);
+  stats.samples.before = 0;
+  stats.pushes.unchecked = {{"slicing", "why"}};
+  EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Unchecked);
+}
+
 TEST(Verdict, ACheckpointWithoutReasonsIsUnchecked) {
   for (const char* start : {"", "[1]", "{}", R"({"differences": {"a": 1}, "unchecked": {}})"}) {
     Checkpoint checkpoint;

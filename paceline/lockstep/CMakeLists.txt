@@ -1,1 +1,1 @@
-paceline_module(lockstep DEPS core LINK nlohmann_json::nlohmann_json)
+paceline_module(lockstep DEPS core audit LINK nlohmann_json::nlohmann_json)

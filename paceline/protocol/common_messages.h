@@ -22,6 +22,17 @@ struct Range {
   bool operator==(const Range&) const = default;
 };
 
+// The result of an audit (paceline/audit). Of two results, the later one in this list holds.
+enum class AuditResult : std::uint8_t {
+  None,
+  Undecided,
+  Mean,     // The gradient of a batch is the weighted mean of those of its parts.
+  Close,    // It is that mean with a small error.
+  Sum,      // It is their sum.
+  Differs,  // It is neither.
+  Varies,   // A step depends on more than its samples, such as its worker or its loop's position.
+};
+
 // Every process derives the same coefficients of the run's gradient code from these fields.
 struct Coding {
   std::string spec;  // For coding::make_run_code(). Empty without a code.

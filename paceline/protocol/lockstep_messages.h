@@ -199,17 +199,6 @@ struct LeaveGroup {
   bool operator==(const LeaveGroup&) const = default;
 };
 
-// The result of an Audit. Of two results, the later one in this list holds.
-enum class AuditResult : std::uint8_t {
-  None,
-  Undecided,
-  Mean,     // The gradient of a batch is the weighted mean of those of its parts.
-  Close,    // It is that mean with a small error.
-  Sum,      // It is their sum.
-  Differs,  // It is neither.
-  Varies,   // A step depends on more than its samples, such as its worker or its loop's position.
-};
-
 // What the run has learned about the parts of the script's batches.
 struct PartRule {
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
@@ -220,14 +209,14 @@ struct PartRule {
 };
 
 // A worker's share of an audit. The worker computes parts of the audited batch without training on
-// them, and sends a Sketch for each (lockstep/audit). It switches random draws and batch norm
+// them, and sends a Sketch for each (paceline/audit). It switches random draws and batch norm
 // off for them. Orders with the same `number` use the same batch: the one at which the first of
 // them arrived. A script's own loop also keeps the weights of that moment.
 struct Audit {
   struct Task {
     std::uint32_t index = 0;
     Range range;  // Positions in the window.
-    // Only controls use the next fields (lockstep/audit/comparison.h).
+    // Only controls use the next fields (audit/comparison.h).
     std::uint8_t swaps = 0;  // Bit 0 replaces the first third of the samples, and bit 1 the second.
     double dither = 0;       // Largest relative change of each matrix product.
     bool operator==(const Task&) const = default;

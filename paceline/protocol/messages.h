@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 64;
+inline constexpr std::uint32_t kProtocolVersion = 65;
 
 // A message's position in this list, from 1, is its type number on the wire.
 using MessageVariant = std::variant<
@@ -32,7 +32,7 @@ using MessageVariant = std::variant<
     BackgroundAudit, Merged, Decisions, Rebase, Invitation, Sketch, PushBucket, ScriptTiming,
     SharedEvaluation, Begun, DropBackup, GroupStore, GroupFormed, GroupFailed, GroupBusy,
     LeaveGroup, Calibrate, Calibrated, ShardNorms, FetchOptimizer, FetchScriptState, ScriptState,
-    PushCorrupt, OwnPartitions, DataSet, LearningRates, TrainingResult, StepFacts>;
+    PushCorrupt, OwnPartitions, DataSet, LearningRates, TrainingResult, StepFacts, Audited>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

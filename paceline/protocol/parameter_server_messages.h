@@ -635,6 +635,18 @@ struct StepFacts {
   bool operator==(const StepFacts&) const = default;
 };
 
+// A script tells the coordinator the state of its own audits (ADR 42): before it is ready, and
+// after each change. The coordinator tells all scripts the run's `result`.
+struct Audited {
+  AuditResult result = AuditResult::None;
+  std::uint64_t passed = 0;  // Number of the script's audits that have passed.
+  double tolerance = 0;      // Largest relative error that they would have accepted.
+  // The batches of which the worker wants no part. Its loop runs an audit's passes in their place.
+  Range absence = {};
+  std::string refusal = {};  // Why the workers must not divide a batch, or empty.
+  bool operator==(const Audited&) const = default;
+};
+
 // ---- evaluation ----
 
 // The coordinator asks the evaluator to evaluate a version. The servers send that version as

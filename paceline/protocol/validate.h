@@ -224,6 +224,10 @@ inline std::string_view validate(const Backdating& backdating) {
   return require(is_share(backdating.share) && is_share(backdating.rate) && backdating.behind >= 0,
                  "a backdating out of range");
 }
+inline std::string_view validate(const Audited& audited) {
+  return require(audited.passed <= kMaxSamples && audited.refusal.size() <= 2000,
+                 "an audit out of range");
+}
 inline std::string_view validate(const ScriptTiming& timing) {
   for (const double seconds : {timing.side_seconds, timing.run_seconds}) {
     if (seconds < 0 || seconds > 1e9) return "a time out of range";

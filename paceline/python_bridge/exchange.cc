@@ -242,6 +242,11 @@ std::optional<protocol::TrainingResult> Exchange::main_result() {
   return main_result_;
 }
 
+protocol::AuditResult Exchange::audit_result() {
+  const MutexLock lock(mutex_);
+  return audit_result_;
+}
+
 std::optional<double> Exchange::loss() {
   const MutexLock lock(mutex_);
   return loss_;
@@ -264,6 +269,8 @@ void Exchange::heard(const protocol::Message& message) {
   if (const auto* welcome = std::get_if<protocol::Welcome>(&message)) start_ = welcome->start;
   if (const auto* head = std::get_if<protocol::Parameters>(&message)) loss_ = head->loss;
   if (const auto* result = std::get_if<protocol::TrainingResult>(&message)) main_result_ = *result;
+  if (const auto* audited = std::get_if<protocol::Audited>(&message))
+    audit_result_ = std::max(audit_result_, audited->result);
   if (const auto* rates = std::get_if<protocol::LearningRates>(&message)) {
     rates_ = *rates;
     changed_.notify_all();

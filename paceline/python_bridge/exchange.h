@@ -95,6 +95,8 @@ class Exchange final : public parameter_server::Trainer {
   Answer await_rates(std::uint64_t step, protocol::LearningRates& rates) PACELINE_EXCLUDES(mutex_);
   // Returns the main script's last message of that kind. It does not wait.
   std::optional<protocol::TrainingResult> main_result() PACELINE_EXCLUDES(mutex_);
+  // Returns the result of the run's audits so far. It does not wait.
+  protocol::AuditResult audit_result() PACELINE_EXCLUDES(mutex_);
   // Returns protocol::Parameters::loss of the newest parameters.
   std::optional<double> loss() PACELINE_EXCLUDES(mutex_);
   // Returns why the run has ended, after the answer Over.
@@ -168,6 +170,7 @@ class Exchange final : public parameter_server::Trainer {
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   protocol::LearningRates rates_ PACELINE_GUARDED_BY(mutex_);  // The main script's last ones.
   std::optional<protocol::TrainingResult> main_result_ PACELINE_GUARDED_BY(mutex_);
+  protocol::AuditResult audit_result_ PACELINE_GUARDED_BY(mutex_) = protocol::AuditResult::None;
   std::optional<double> loss_ PACELINE_GUARDED_BY(mutex_);
   parameter_server::ForScript news_ PACELINE_GUARDED_BY(mutex_);
   parameter_server::BatchResult last_ PACELINE_GUARDED_BY(mutex_);

@@ -26,6 +26,7 @@ parameter_server::TrainerInfo info_of(const nlohmann::json& description) {
   info.memory = memory_of(description);
   info.device = device_of(description);
   info.has_script_state = true;
+  info.audits = description.at("audits");
   if (const nlohmann::json& data = description.at("data_set"); !data.is_null()) {
     protocol::DataSet set{{data.at("sizes"), data.at("held"), data.at("names")}};
     for (const nlohmann::json& total : data.at("totals"))

@@ -316,11 +316,6 @@ def scales_by_frequency(node: Node) -> bool:
     return bool(getattr(node, "_saved_scale_grad_by_freq", False))
 
 
-def is_mean_of_scalar(node: Node) -> bool:
-    """Says whether a node of an autograd graph takes the mean of a tensor without dimensions."""
-    return node.name().startswith("MeanBackward") and getattr(node, "_saved_self_sym_sizes", None) == ()
-
-
 def is_in_compiled_function() -> bool:
     """Says whether the caller would be compiled outside `without_compiling`.
 
@@ -353,31 +348,6 @@ def watch_cross_entropy(callback: Callable[..., None]) -> None:
         _replace_operator(_patches.LOSSES, torch._C._nn, name, wrap(getattr(torch._C._nn, name)))
 
 
-def watch_summed_losses(callback: Callable[[torch.Tensor, torch.Tensor], None]) -> None:
-    """Calls back with the result and the first input of each loss with `reduction="sum"` that autograd records.
-
-    It has the limits of `watch_cross_entropy`.
-    """
-    summed = torch.nn._reduction.get_enum("sum")
-
-    def wrap(original: Callable[..., torch.Tensor], position: int) -> Callable[..., torch.Tensor]:
-        def call(*args: Any, **kwargs: object) -> torch.Tensor:
-            loss = original(*args, **kwargs)
-            if _is_recorded(loss) and len(args) > position and args[position] == summed and loss.grad_fn:
-                callback(loss, args[0])
-            return loss
-
-        return call
-
-    for name in _patches.SUMMED_LOSSES.names.split():
-        operator = getattr(torch.ops.aten, name)
-        arguments = [argument.name for argument in getattr(operator, operator.overloads()[0])._schema.arguments]
-        owner = torch._C._nn if hasattr(torch._C._nn, name) else torch
-        _replace_operator(
-            _patches.SUMMED_LOSSES, owner, name, wrap(getattr(owner, name), arguments.index("reduction"))
-        )
-
-
 def _is_recorded(loss: object) -> bool:
     if is_tracing() or type(loss) is not torch.Tensor:
         return False
@@ -388,23 +358,6 @@ def _replace_operator(patch: _patches.Patch, owner: object, name: str, wrapper: 
     patch.replace(owner, name, wrapper)
     if hasattr(torch.jit, "script"):  # PyTorch 2.16 has removed TorchScript's compiler.
         torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
-
-
-def constant_operand(node: Any) -> float | None:
-    """Returns the number by which a node of an autograd graph multiplies or divides, or None if it does not.
-
-    It waits for the device.
-    """
-    if not node.name().startswith(("MulBackward", "DivBackward")):
-        return None
-    has_gradients = [source is not None for source, _ in node.next_functions]
-    if has_gradients in ([True], [True, False]):
-        operand = node._saved_other
-    elif has_gradients == [False, True] and node.name().startswith("Mul"):
-        operand = node._saved_self
-    else:
-        return None
-    return float(operand) if torch.as_tensor(operand).numel() == 1 else None
 
 
 def forward_hooks(model: torch.nn.Module) -> list[Callable[..., object]]:

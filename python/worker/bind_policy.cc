@@ -3,6 +3,7 @@
 #include "paceline/optim/optimizer.h"
 #include "paceline/python_bridge/policy_worker.h"
 #include "paceline/runtime/watchdog.h"
+#include "paceline/sync/registry.h"
 #include "python/worker/module.h"
 #include "python/worker/tensor_list.h"
 
@@ -172,6 +173,17 @@ void bind_reports(PolicyClass& type) {
           },
           "description"_a, "Sends the `profile` of this JSON object as protocol::StepFacts.")
       .def(
+          "report_audits",
+          [](PolicyWorker& self, protocol::AuditResult result, std::uint64_t passed,
+             double tolerance, Batch absence, const std::string& refusal) {
+            const protocol::Range batches{absence.first, absence.second};
+            self.tell({protocol::Audited{result, passed, tolerance, batches, refusal}});
+          },
+          "result"_a, "passed"_a, "tolerance"_a, "absence"_a, "refusal"_a, kNoGil,
+          "Sends protocol::Audited.")
+      .def(
+          "audit_result", [](PolicyWorker& self) { return self.exchange().audit_result(); }, kNoGil)
+      .def(
           "share_rates",
           [](PolicyWorker& self, std::uint64_t step, const std::vector<double>& rates) {
             self.tell({protocol::LearningRates{step, rates}});
@@ -233,6 +245,27 @@ void bind_reports(PolicyClass& type) {
           "out"_a, kNoGil, "The answer to `fetch_optimizer` has the parameters too.");
 }
 
+struct PolicyTraits {
+  bool applies_whole_supersteps;
+  bool drops_late_pushes;
+  bool leaves_out_stragglers;
+};
+
+PolicyTraits traits_of(const std::string& spec) {
+  const auto policy = *without_gil([&] { return sync::make_policy(spec); });
+  const bool is_whole = policy->applies_whole_supersteps();
+  return {is_whole, policy->drops_late_pushes(), !policy->is_asynchronous() && !is_whole};
+}
+
+void bind_traits(nb::module_& module) {
+  nb::class_<PolicyTraits>(module, "PolicyTraits", "What a policy may do to a script's steps.")
+      .def_ro("applies_whole_supersteps", &PolicyTraits::applies_whole_supersteps)
+      .def_ro("drops_late_pushes", &PolicyTraits::drops_late_pushes)
+      .def_ro("leaves_out_stragglers", &PolicyTraits::leaves_out_stragglers,
+              "Whether a synchronous step may end without its slowest workers.");
+  module.def("traits_of", &traits_of, "policy"_a);
+}
+
 }  // namespace
 
 void bind_policy(nb::module_& module) {
@@ -246,6 +279,7 @@ void bind_policy(nb::module_& module) {
       .value("HOLD", Answer::Hold)
       .value("STATE", Answer::State);
   bind_hyperparameters(module);
+  bind_traits(module);
   PolicyClass type(module, "PolicyWorker",
                    "A worker of the parameter server. A method that may answer `WAIT` blocks for "
                    "up to 100 ms first.");

@@ -5,9 +5,9 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/lockstep/audit/judge.h"
+#include "paceline/audit/judge.h"
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 namespace {
 
 using nlohmann::json;
@@ -62,13 +62,13 @@ bool audit(const sync::Batching& batch, std::uint64_t& attempts) {
 }
 
 }  // namespace
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit
 
 int main(int count, char** words) {
   if (count != 3) return 2;
   const paceline::sync::Batching batch{
       .samples = std::stoull(words[1]), .min_part = std::stoull(words[2]), .prefers_pairs = true};
   std::uint64_t attempts = 0;
-  while (paceline::lockstep::audit(batch, attempts)) {
+  while (paceline::audit::audit(batch, attempts)) {
   }
 }

@@ -64,7 +64,8 @@ def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(
     )
     _, summary, weights = run(tmp_path, script, "-n", 3, "--step-floor-ms", 200, engine=["--sync", "bsp"])
     assert error_of(weights, tmp_path) < 1e-4
-    assert (summary["verdict"], summary["batches"]) == ("unchecked", 3 * -(-13 // accumulation))
+    assert summary["verdict"] == ("unchecked" if depends_on_iteration_count else "same"), "the restart shifts a count"
+    assert summary["batches"] == 3 * -(-13 // accumulation)
     assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
@@ -185,17 +186,22 @@ class Sums(torch.nn.Linear):
     def forward(self, inputs, labels):
         return {"loss": torch.nn.functional.cross_entropy(super().forward(inputs), labels, reduction="sum")}
 
-rows = [{"inputs": torch.ones(2), "labels": row % 2} for row in range(48)]
-arguments = TrainingArguments("out", gradient_accumulation_steps=3, report_to=[], use_cpu=True)
-Trainer(Sums(2, 2), arguments, train_dataset=rows).train()
+torch.manual_seed(0)
+rows = [{"inputs": torch.randn(2), "labels": row % 2} for row in range(48)]
+model = Sums(2, 2)
+start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
+arguments = TrainingArguments(
+    "out", gradient_accumulation_steps=3, optim="sgd", learning_rate=0.05, max_grad_norm=0, report_to=[], use_cpu=True
+)
+Trainer(model, arguments, train_dataset=rows).train()
 """
 
 
 @pytest.mark.full
-def test_a_trainer_does_not_take_a_summed_loss_for_a_mean(tmp_path):
-    (tmp_path / "train.py").write_text(SUMMING_TRAINER)
-    done = run_script("train.py", options=["-n", 2, "--sync", "bsp"], cwd=tmp_path)
-    assert done.returncode == 4 and "a Trainer needs a mean" in done.stderr, done.stderr
+def test_a_trainer_does_not_take_a_summed_loss_for_a_mean(tmp_path, monkeypatch):
+    *_, weights = run(tmp_path, SUMMING_TRAINER, "-n", 2, engine=["--sync", "bsp"])
+    monkeypatch.chdir(tmp_path)
+    assert error_of(weights, tmp_path) < 1e-4
 
 
 PRUNING = """

@@ -57,7 +57,7 @@ def reduce_flags(inputs):
 
 
 def judge(whole, *parts):
-    """A simple form of paceline/lockstep/audit/comparison.h."""
+    """A simple form of paceline/audit/comparison.h."""
 
     def adds_up(field, is_sum=False):
         for reference, *entries in zip(whole.entries, *(part.entries for part in parts)):

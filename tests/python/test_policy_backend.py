@@ -22,9 +22,11 @@ from paceline._state.schedule_end import stated_end
 from paceline._state.state import load_optimizer
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
-from paceline._worker import Answer, PolicyWorker
+from paceline._worker import Answer, AuditResult, PolicyWorker
 from torch.nn.utils import clip_grad_norm_, clip_grad_value_
 from torch.optim import lr_scheduler
+
+INPUTS = torch.randn(8, 2, generator=torch.Generator().manual_seed(0))
 
 
 class FakeServers:
@@ -53,6 +55,7 @@ class FakeServers:
             await_rates=lambda _: (Answer.RETURN, *self.main_rates),
             await_optimizer=lambda *_: Answer.OVER,
             finish=lambda _: Answer.RETURN,
+            audit_result=lambda: AuditResult.MEAN,
         )
         self.worker.join.return_value = self.worker
 
@@ -83,6 +86,7 @@ def usual_clipping(monkeypatch):
 def connect(monkeypatch, positions, *objects, batch_size=1, rank=1):
     servers = FakeServers(positions, {"step": 0, "epoch": 0})
     monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
+    monkeypatch.setattr(policy_start, "audits", lambda *_: False)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     session = Session(Settings(rank=rank, policy="asp"))
     session.add(*objects)
@@ -208,7 +212,7 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     flat, early = session.replica.model, []
     model[0].weight.register_hook(lambda _: early.extend(servers.offsets))
     for _ in range(1 + (change == "again")):
-        model(torch.randn(8, 2)).pow(3).sum().backward()
+        model(INPUTS).pow(3).sum().backward()
     assert flat.offsets[flat.names.index("2.weight")] in early
     if change == "clip":
         torch.nn.utils.clip_grad_norm_(model.parameters(), 0.125)
@@ -245,7 +249,7 @@ def test_a_push_sees_changes_of_a_gradient_that_pytorch_stages(monkeypatch, chan
     weight = model[1].weight = torch.nn.Parameter(torch.ones(3, 3).t())  # Its gradient is strided too.
     session, servers = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(model.parameters(), lr=1))
     session.begin_iteration(session.next_window().iterations[0])
-    model(torch.randn(8, 2)).pow(3).sum().backward()
+    model(INPUTS).pow(3).sum().backward()
     weight.grad = {None: weight.grad, "drop": None, "nan": weight.grad * torch.nan}[change]
     optimizer.step()
     expected = torch.zeros(3, 3) if change == "drop" else weight.grad
@@ -552,6 +556,7 @@ def halves(monkeypatch, positions, batch_size=2, is_declared=False, **settings):
     """An own loop has 20 batches. With two samples in each, position 2k is the first half of batch k."""
     servers = FakeServers(positions, {"step": 0, "epoch": 0})
     monkeypatch.setattr(policy_start, "PolicyWorker", servers.worker)
+    monkeypatch.setattr(policy_start, "audits", lambda *_: False)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(20 * batch_size), batch_size)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)

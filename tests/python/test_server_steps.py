@@ -1,4 +1,4 @@
-"""What a script's step does on the parameter server, beside its push: hooks, buffers and summed losses."""
+"""What a script's step does on the parameter server, beside its push: hooks and buffers."""
 
 import pytest
 import torch
@@ -141,58 +141,6 @@ def test_a_code_sends_the_changes_of_buffers_and_names_an_infinite_one(monkeypat
     assert train(5) == [6, 0], "the mean with the other half is the whole change"
     with pytest.raises(InvalidArgument, match="the buffer range"):
         train(torch.inf)
-
-
-def squares(model, x):
-    return F.mse_loss(model(x), x, reduction="sum")
-
-
-def distillation(model, x):
-    return 0.3 * F.kl_div(model(x).log_softmax(1), x.softmax(1), reduction="batchmean")
-
-
-@pytest.mark.parametrize(
-    "loss, factor",
-    [
-        (squares, 2),
-        (lambda model, x: squares(model, x).mean(), 2),
-        (lambda model, x: torch.stack([squares(model, x[0])]).mean(), 1),
-        (lambda model, x: nn.L1Loss(reduction="sum")(model(x), x) + squares(model, x).double(), 2),
-        (lambda model, x: F.cross_entropy(model(x), x.argmax(1), reduction="sum", label_smoothing=0.1), 2),
-        (lambda model, x: F.binary_cross_entropy_with_logits(model(x), x.sigmoid(), reduction="sum"), 2),
-        (lambda model, x: squares(model, x) / len(x) + model.weight.square().sum(), 1),
-        (lambda model, x: squares(model, x) / x.numel(), 1),
-        (lambda model, x: torch.stack([squares(model, row) for row in x]).mean(), 1),
-        (lambda model, x: (squares(model, x), model(x).mean())[1], 1),
-        (distillation, 1),
-    ],
-)
-def test_half_a_batch_counts_twice_if_its_loss_is_a_sum(monkeypatch, loss, factor):
-    model, optimizer = linear()
-    (expected,) = torch.autograd.grad(loss(model, X[:4]), model.weight)
-    (script := Script(monkeypatch, model, optimizer)).train(lambda batch: loss(model, batch))
-    torch.testing.assert_close(script.pushed["weight"], factor * expected)
-
-
-@pytest.mark.parametrize(
-    "loss",
-    [
-        lambda model, x: squares(model, x) / 8,
-        lambda model, x: 0.5 * squares(model, x),
-        lambda model, x: squares(model, x).sqrt(),
-        lambda model, x: squares(model, x) + model(x).mean(),
-    ],
-)
-def test_a_scaled_or_mixed_sum_needs_a_declaration(monkeypatch, loss):
-    def train(weighs=False, **options):
-        model, optimizer = linear()
-        script = Script(monkeypatch, model, optimizer, options=options)
-        script.train(lambda batch: (weighs and script.session.losses.leave_to_script(), loss(model, batch))[1])
-        return script.pushed["weight"]
-
-    with pytest.raises(InvalidArgument, match='loss_reduction="sum".*paceline.weight'):
-        train()
-    torch.testing.assert_close(train(loss_reduction="sum"), 2 * train(weighs=True))
 
 
 def test_a_lookup_that_scales_by_frequency_is_refused_on_parts(monkeypatch):

@@ -158,7 +158,7 @@ std::string way_to_share(const protocol::Enroll& script, const UserChoices& user
   if (script.samples > script.global_batch)
     return "let them share the batches that a step accumulates";
   if (!suits_servers || user.is_exact) return "accumulate gradients, which changes the training";
-  // The parameter server makes no audits, so the user must tell it to keep the batches whole.
+  // The parameter server refuses such a script, unless the user tells it to keep the batches whole.
   return cat("accumulate gradients, or try --sync elastic_bsp --split-batches off",
              script.auditing.may_count ? " --accept-difference counter" : "",
              user.merges ? " without --merge" : "", ". Both change the training");

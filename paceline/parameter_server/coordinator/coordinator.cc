@@ -680,6 +680,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
     return;
   }
   roster_.ready(worker);
+  audits_.greet(worker);
   if (training_) return training_->join(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   try_start();
@@ -728,6 +729,19 @@ void Coordinator::from_worker(WorkerId worker, const protocol::StepFacts& facts)
   if (data_set_.is_sole_holder(worker))
     return finish({ExitCode::Failed, to_string(agrees.error())});
   admission_.refuse(worker_node(worker), to_string(agrees.error()));
+}
+
+// A main worker that has trained whole batches so far can go on with them.
+void Coordinator::from_worker(WorkerId worker, const protocol::Audited& audited) {
+  if (!roster_.is_in(worker)) return;
+  const Status can_divide = audits_.take(worker, audited);
+  if (can_divide) return;
+  const std::string why = to_string(can_divide.error());
+  const bool is_newcomer = training_ && !roster_.is_ready(worker);
+  if (is_newcomer || !roster_.machines().is_trusted(worker))
+    return admission_.refuse(worker_node(worker), why);
+  if (training_) core::add_reason(metrics_.stats().pushes.differences, {"sliced_loss", why});
+  end({ExitCode::Failed, why});
 }
 
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {

@@ -7,6 +7,7 @@
 #include <string>
 
 #include "paceline/core/hang_detector.h"
+#include "paceline/parameter_server/coordinator/audit_relay.h"
 #include "paceline/parameter_server/coordinator/best_model.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
 #include "paceline/parameter_server/coordinator/main_script_relay.h"
@@ -88,6 +89,7 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::LearningRates& rates);
   void from_worker(WorkerId worker, const protocol::TrainingResult& result);
   void from_worker(WorkerId worker, const protocol::StepFacts& facts);
+  void from_worker(WorkerId worker, const protocol::Audited& audited);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
   void from_worker(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void from_worker(WorkerId worker, const protocol::ScriptState& state);
@@ -143,6 +145,7 @@ class Coordinator {
   Admission admission_;
   DataSetAgreement data_set_{options_, out_, roster_, metrics_.stats()};
   MainScriptRelay relay_{out_, roster_};
+  AuditRelay audits_{out_, roster_, metrics_.stats().pushes};
   SlowdownWatch slowdown_{options_, roster_, strategy_, metrics_.stats()};
   PartitionWatch partitions_{options_, out_, roster_, strategy_, metrics_.stats()};
 

@@ -34,6 +34,7 @@ struct TrainerInfo {
   bool has_script_state = false;
   protocol::DataPartitions partitions = {};
   core::ModelDevice device = {};  // Not sent.
+  bool audits = false;  // The worker is not ready before its script has sent protocol::Audited.
 
   std::uint64_t parameter_count() const { return float_count(tensors); }
 };

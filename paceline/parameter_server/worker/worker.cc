@@ -148,6 +148,7 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
   }
   session_.apply(SessionEvent::Welcome);
   script_.take(welcome);
+  if (audited_) out_.send(kCoordinator, *audited_);
   // The worker obeys even if it is ready, because the worker that was asked before may have died.
   if (welcome.initialise) {
     stay_->shards.initialise(options_.state_vectors, options_.state_scalars,
@@ -194,6 +195,7 @@ void Worker::from_server(std::uint32_t server, const protocol::Initialised&) {
 void Worker::say_ready_if_prepared() {
   if (session_.state() != SessionState::Preparing || !stay_->shards.is_prepared()) return;
   if (script_.awaits_first_state()) return;
+  if (options_.trainer.audits && !(audited_ && audited_->refusal.empty())) return;
   session_.apply(SessionEvent::Prepared);
   backoff_.reset(out_.now());
   out_.send(kCoordinator, protocol::Ready{stay_->incarnation});
@@ -502,6 +504,11 @@ void Worker::on(const core::FromScript& said) {
   } else if (std::holds_alternative<protocol::ScriptState>(said.message)) {
     if (session_.is_welcome()) script_.give(said.payload);
     collector_.take_script_state(said.payload);
+  } else if (const auto* audited = std::get_if<protocol::Audited>(&said.message)) {
+    audited_ = *audited;
+    if (!session_.is_welcome()) return;
+    out_.send(kCoordinator, *audited);
+    say_ready_if_prepared();
   } else if (stay_) {
     out_.send(kCoordinator, said.message);
   }

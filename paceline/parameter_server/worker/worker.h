@@ -171,9 +171,10 @@ class Worker {
   std::optional<Stay> stay_;  // null: it has no incarnation
   ComputeSlot slot_;
   ServerLinks links_;
-  std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
-  std::uint64_t reached_ = 0;       // See protocol::Join::reached.
-  bool is_promoted_ = false;        // Its script has taken over as the main one.
+  std::optional<Leaving> leaving_;            // It leaves when it has pushed what it has begun.
+  std::uint64_t reached_ = 0;                 // See protocol::Join::reached.
+  bool is_promoted_ = false;                  // Its script has taken over as the main one.
+  std::optional<protocol::Audited> audited_;  // The script's last one.
   WorkerOptions options_;
   BufferPool& pool_;
   TableCache tables_{out_, options_.trainer.tensors};

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from paceline._base import environment, process
+from paceline._base.backend import traits_of
 from paceline._base.environment import Settings
 from paceline._data import totals
 from paceline._data.classes import classes_of
@@ -58,7 +59,8 @@ def agree(
 
 
 def _check_method(settings: Settings) -> None:
-    if settings.policy == "bsp" and settings.code.partition(":")[0].strip() in ("", "frc"):
+    is_synchronous = settings.policy and traits_of(settings.policy).applies_whole_supersteps
+    if is_synchronous and settings.code.partition(":")[0].strip() in ("", "frc"):
         return
     if settings.code:
         method = f"--code {settings.code}"

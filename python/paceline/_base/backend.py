@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
 import torch
 from torch.optim import Optimizer
 
+from paceline import _worker
 from paceline._worker import AuditResult as AuditResult
 from paceline._worker import Certainty as Certainty
 from paceline._worker import Effect as Effect
 
 ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
+
+traits_of = functools.cache(_worker.traits_of)
 
 Mode = Literal["alone", "synchronous", "local", "pushed"]  # The last one is that of the parameter server.
 
@@ -261,7 +265,7 @@ class Reason(enum.Enum):
     COMPLETE = enum.auto()  # The epoch is trained, and the model has the steps of all workers.
     BEHIND = enum.auto()  # The run is in a later epoch.
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
-    AUDIT = enum.auto()  # The worker computes a background audit, which runs outside the training steps.
+    AUDIT = enum.auto()  # The worker computes the passes of an audit outside the training steps.
     CALIBRATE = enum.auto()  # The worker only times the tasks, which also warms it up.
 
 
@@ -302,6 +306,9 @@ class _CommonBackend(Protocol):
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """Sends the run a diagnostic about the script. The run keeps the first text of each effect and kind."""
+
+    def send_sketch(self, sketch: Sketch) -> None:
+        """Answers a task of an `Audit`."""
 
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""
@@ -368,7 +375,7 @@ class ServerBackend(_CommonBackend, Protocol):
 class ReplicaBackend(_CommonBackend, Protocol):
     """The run copies a whole replica to a worker before that worker trains.
 
-    Only such a run has exchanges, audits and phases.
+    Only such a run has exchanges and phases.
     """
 
     replicates: Literal[True]
@@ -382,9 +389,6 @@ class ReplicaBackend(_CommonBackend, Protocol):
 
         Only a step with an exchange needs this call. All workers must make it before the same exchange.
         """
-
-    def send_sketch(self, sketch: Sketch) -> None:
-        """Answers a task of an `Audit`."""
 
     def send_calibrated(self, task: int, nanoseconds: int) -> None:
         """Answers a task of a calibration with its time, which is 0 if the task does not fit the batch."""

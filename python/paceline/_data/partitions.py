@@ -22,6 +22,7 @@ WRAP_LAST = "split, filter and transform each host's own data first, and call pa
 # Attributes that describe the form of the samples, in torchvision and in Datasets. They need no sample.
 _SCHEMA = ("classes", "class_to_idx", "column_names", "features")
 _MAX_NAME_BYTES = 200  # protocol::kMaxPartitionName
+_AUDITED_BATCHES = 1024  # Batches from which an audit chooses. They must fill a window.
 
 
 def checked_partitions(partitions: Mapping[str, Any]) -> dict[str, Any]:
@@ -210,9 +211,17 @@ class PartitionedOrder(Order):
         chosen = set(places)
         return sorted(index for index in batch if self.dataset.place_of(index) in chosen)
 
+    def any_batch(self, epoch: int) -> Any:
+        return next(self._own_batches())
+
     def any_batches(self, epoch: int) -> list[Any]:
-        own = itertools.chain.from_iterable(map(self.dataset.indices_of, self.dataset.own))
-        return [list(itertools.islice(itertools.cycle(own), self._sampler.batch_size))]
+        return list(itertools.islice(self._own_batches(), min(self.length, _AUDITED_BATCHES)))
+
+    def _own_batches(self) -> Iterator[list[int]]:
+        """Yields endless batches of this host's samples."""
+        own = itertools.cycle(itertools.chain.from_iterable(map(self.dataset.indices_of, self.dataset.own)))
+        while True:
+            yield list(itertools.islice(own, self._sampler.batch_size))
 
     def shuffling_states(self) -> dict[int, GeneratorState]:
         return {}

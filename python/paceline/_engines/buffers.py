@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import torch
 
-from paceline._base.backend import Enrollment, Part
+from paceline._base.backend import Enrollment, Part, traits_of
 from paceline._base.environment import Settings
 from paceline._state.running_statistics import running_statistics
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
-
-_DROPS_STRAGGLERS = ("backup", "k_sync", "ringmaster")
 
 
 class BufferValues:
@@ -81,6 +79,7 @@ def pushed_buffers(model: FlatModel, settings: Settings, enrollment: Enrollment)
 
 
 def _has_main_in_each_step(settings: Settings, enrollment: Enrollment) -> bool:
-    if enrollment.data_set is not None or settings.policy.partition(":")[0] in _DROPS_STRAGGLERS:
+    traits = traits_of(settings.policy)
+    if enrollment.data_set is not None or traits.leaves_out_stragglers or traits.drops_late_pushes:
         return False
     return 2 * enrollment.min_part <= enrollment.global_batch  # It gets a part of each divided batch (ADR 36).

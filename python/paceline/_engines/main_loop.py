@@ -8,12 +8,12 @@ from __future__ import annotations
 import math
 
 from paceline._base import advice
+from paceline._base.backend import traits_of
 from paceline._base.environment import Settings
 from paceline._engines.server_optimizer import GroupOptions
 from paceline._worker import PolicyWorker
 from paceline.errors import InvalidArgument
 
-_CANCELLING_POLICIES = ("backup", "k_sync")
 _REMEMBERED_STEPS = 256  # More than a worker can lead the main one by.
 
 
@@ -23,7 +23,7 @@ def check_counter(settings: Settings, has_whole_batches: bool) -> None:
         return
     if has_whole_batches:
         cause = f"under {advice.SERVER_OPTION} each worker trains whole batches of this script"
-    elif settings.code or settings.policy.startswith(_CANCELLING_POLICIES):
+    elif settings.code or traits_of(settings.policy).leaves_out_stragglers:
         cause = f"{'--code' if settings.code else f'--sync {settings.policy}'} goes on without slow workers"
     else:
         return

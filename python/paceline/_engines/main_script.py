@@ -30,7 +30,7 @@ _OTHER_RATES = (
 
 ENDED_EARLY = (
     "this script has ended before the main one, which needs its partitions, so it starts again. "
-    "Stop early only under `if paceline.is_main():`"
+    "Stop early only under `if paceline.is_main():`, and count steps with paceline.steps()"
 )
 
 
@@ -39,7 +39,8 @@ class MainScript:
 
     The others wait for that only where a validation may have changed the rates: in the first step of an epoch, and
     after a call of a scheduler that takes a metric. So a gradient code still tolerates a slow main worker in the other
-    steps. There they compare their rates afterwards.
+    steps. There they compare their rates afterwards. Under BSP, a loop that may count always waits, because its audit
+    has shifted its count.
     """
 
     def __init__(
@@ -49,9 +50,11 @@ class MainScript:
         replica: Replica,
         report: Callable[[str, str], None],
         result: TrainingResult,
+        may_count: bool,
     ) -> None:
         self._worker, self._settings, self._replica, self._report = worker, settings, replica, report
         self._result = result
+        self._follows_each_step = may_count and not settings.code
         self._pushed: tuple[int, list[float]] | None = None  # The step and the rates of this script's last push.
         self._idle_at = 0.0  # By `time.monotonic`.
         self._followed: list[int] = []  # Result of `_positions` when this script last took the rates.
@@ -82,7 +85,7 @@ class MainScript:
 
     def _follow(self, step: int) -> None:
         positions = self._positions()
-        if positions == self._followed:
+        if positions == self._followed and not self._follows_each_step:
             return
         deadline = time.monotonic() + _TIMEOUT
         answer, main_step, rates = self._await(step, lambda: time.monotonic() > deadline or bool(self._result.final()))

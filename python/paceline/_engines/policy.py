@@ -21,13 +21,25 @@ from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
 from paceline._base import gpu, process, saving
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Effect, Enrollment, Part, Pause, Reason
+from paceline._base.backend import (
+    ENDLESS,
+    TRAINING_OVER,
+    Assignment,
+    Effect,
+    Enrollment,
+    Part,
+    Pause,
+    Reason,
+    Sketch,
+    traits_of,
+)
 from paceline._base.environment import Settings
 from paceline._engines import policy_start, pull
 from paceline._engines.buffers import pushed_buffers
 from paceline._engines.main_loop import MainRates, check_counter
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.optimizer_calls import OptimizerCalls
+from paceline._engines.policy_audits import PolicyAudits
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
 from paceline._engines.result import TrainingResult
@@ -100,11 +112,15 @@ class PolicyBackend:
         self._guard = WeightGuard(replica.model, self._tables, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
+        self._audits = PolicyAudits(self._worker, settings, enrollment, replica.scales_loss, self.report)
         self.result = TrainingResult(self._worker, settings, replica)
         self._main = (
-            MainScript(self._worker, settings, replica, report_difference, self.result) if self._has_groups else None
+            MainScript(self._worker, settings, replica, report_difference, self.result, enrollment.auditing.may_count)
+            if self._has_groups
+            else None
         )
-        may_lead_main = self._step_positions > 1 and not self._has_groups and settings.policy != "bsp"
+        self._is_synchronous = traits_of(settings.policy).applies_whole_supersteps
+        may_lead_main = self._step_positions > 1 and not self._has_groups and not self._is_synchronous
         self._main_rates = MainRates(self._worker, settings) if may_lead_main else None
         if text := self._servers.substitution:
             report_difference("optimizer", text)
@@ -114,6 +130,8 @@ class PolicyBackend:
                 self._warn(sent_whole(name))
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
+        if pause := self._audit_pause():
+            return pause
         self._side_seconds += time.perf_counter() - self._resumed
         answer = self._await_position(until)
         # The model has exact weights between two batches, but a code needs the same weights on all workers.
@@ -137,9 +155,19 @@ class PolicyBackend:
             self._is_restored = False
             return Pause(Reason.RESTORED, self._reached_step(part))
         if answer is Answer.TRAIN:
-            return self._begin_part(part)
+            self._audits.before_part(part.step, until)
+            return self._audit_pause() or self._begin_part(part)
         self._guard.check_tables()
         return self._leave_epoch(epoch, until, part)
+
+    def _audit_pause(self) -> Pause | None:
+        passes, progress = self._audits.open_passes(), self._replica.progress
+        if passes is None:
+            return None
+        return Pause(Reason.AUDIT, progress.step - progress.run_start, rule=self._audits.rule, audit=passes)
+
+    def send_sketch(self, sketch: Sketch) -> None:
+        self._audits.take(sketch)
 
     def _step_of_weights(self) -> int:
         return self._replica.progress.run_start + self._part(*self._batch).step
@@ -217,7 +245,7 @@ class PolicyBackend:
             return
         last, max_batches = after.parts[0], self._enrollment.reads_ahead + 2
         # BSP leases one step at a time, in the order of the ranks.
-        if self._settings.policy == "bsp" and self._step_positions > 1:
+        if self._is_synchronous and self._step_positions > 1:
             yield from (self._assignment(last._replace(step=step)) for step in itertools.count(last.step + 1))
         while True:  # The run leases more batches while the loader reads.
             known = [self._part(*batch) for batch in [self._batch, *self._worker.upcoming(max_batches)]]
@@ -245,6 +273,10 @@ class PolicyBackend:
             self._report_unchecked(kind, text[:_MAX_DIAGNOSTIC])
         elif effect is Effect.NOTE:
             self._warn(text)
+        elif effect is Effect.SLICED:
+            self._audits.note_slice(number)
+        elif effect is Effect.MULTIPLE and kind == "sliced_loss":
+            self._audits.note_uneven_labels()
 
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
@@ -310,6 +342,7 @@ class PolicyBackend:
             "pushed",
             [part],
             is_extra,
+            rule=self._audits.rule,
             on_gradient=self._add,
             push=push,
             partitions=self._worker.partitions() if self._has_groups else (),

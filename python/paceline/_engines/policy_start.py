@@ -61,6 +61,15 @@ def step_positions(enrollment: Enrollment) -> int:
     return enrollment.global_batch if 2 * enrollment.min_part <= enrollment.global_batch <= _MAX_POSITIONS else 1
 
 
+def audits(settings: Settings, enrollment: Enrollment) -> bool:
+    """Says whether this worker audits the loss before its first part. It must fit two parts into one pass."""
+    if settings.is_main_now or not enrollment.auditing.is_possible or step_positions(enrollment) == 1:
+        return False
+    if enrollment.auditing.has_sub_batches and enrollment.capacity == enrollment.global_batch:
+        return False  # A framework's adapter would divide each pass again.
+    return 2 * enrollment.min_part <= min(enrollment.capacity, enrollment.global_batch)
+
+
 def join(
     settings: Settings, enrollment: Enrollment, replica: Replica, servers: ServerOptimizer, limit: int
 ) -> PolicyWorker:
@@ -72,6 +81,7 @@ def join(
         "epoch_positions": positions * (enrollment.epoch_steps or _ENDLESS_EPOCH // positions),
         "last_step": limit,  # All workers meet there, even if the schedule turns out to count epochs.
         "data_set": enrollment.data_set,
+        "audits": audits(settings, enrollment),
         "reads_ahead": 0 if settings.code or has_groups(enrollment) else enrollment.reads_ahead,
         "start": {
             "step": progress.run_start,

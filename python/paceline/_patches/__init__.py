@@ -126,14 +126,6 @@ LOSSES = Patch(
     "cross_entropy_loss nll_loss_nd",
     "A part weighs as much as its labels. A mode would slow each operator.",
 )
-SUMMED_LOSSES = Patch(
-    "torch",
-    "the functions below those of torch.nn.functional",
-    "binary_cross_entropy binary_cross_entropy_with_logits cosine_embedding_loss cross_entropy_loss ctc_loss "
-    "hinge_embedding_loss huber_loss kl_div l1_loss margin_ranking_loss mse_loss multi_margin_loss "
-    "multilabel_margin_loss nll_loss_nd poisson_nll_loss smooth_l1_loss soft_margin_loss triplet_margin_loss",
-    "Under --sync no audit shows that a loss is a sum.",
-)
 BACKWARD = Patch(
     "torch",
     "torch.autograd",

@@ -76,8 +76,9 @@ class AuditWindows:
     def has_window(self) -> bool:
         """Whether a dry run comes next, or the step that has waited for the dry runs."""
         setup = self._cursor.setup
-        # A script may count its iterations, so its dry runs go on in the next epoch if this one is short.
-        is_full = setup.has_own_loop and self._dry_runs_in_epoch >= setup.epoch_steps
+        # A script may count its iterations, so its dry runs go on in the next epoch if this one is short. The
+        # parameter server does not begin before they have ended.
+        is_full = setup.has_own_loop and self._dry_runs_in_epoch >= setup.epoch_steps and not setup.settings.policy
         return bool(self._state.dry_runs or self._state.waiting) and not is_full
 
     @property
@@ -142,7 +143,9 @@ class AuditWindows:
         if isinstance(order, Stream):
             self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
         else:
-            self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
+            # The parameter server has no other audits, so each of its attempts takes other batches.
+            shift = audit.number * _SCANNED_WINDOWS if self._cursor.setup.settings.policy else 0
+            self._begin_audit(audit, order.any_batches(epoch), order.length // 2 + shift)
         self._queue_dry_runs(audit, kind)
 
     def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
@@ -182,8 +185,8 @@ class AuditWindows:
     def _decline(self, task: AuditTask, kind: Kind) -> None:
         """Gives an empty answer to a task that does not fit the batch."""
         backend = self._cursor.backend
-        assert backend.replicates
         if kind is Kind.CALIBRATION:
+            assert backend.replicates
             backend.send_calibrated(task.number, 0)
         else:
             backend.send_sketch(Sketch(self._state.number, task.number))

@@ -12,6 +12,7 @@ from paceline._step.step_hooks import StepHooks
 from paceline._step.watchers.audit import Auditor
 from paceline._step.watchers.average_updates import AverageUpdates
 from paceline._step.watchers.backward_writes import BackwardWrites
+from paceline._step.watchers.carried_state import CarriedState
 from paceline._step.watchers.counters import CounterWatch, SkipWatch
 from paceline._step.watchers.diagnostics import CopyWatch, UnknownParameterWatch
 from paceline._step.watchers.forward_writes import ForwardWrites
@@ -23,7 +24,6 @@ from paceline._step.watchers.partitioned import BatchNormRefusal, ClassWeights, 
 from paceline._step.watchers.pushed_loss import PushedLoss
 from paceline._step.watchers.server_fit import ServerFit
 from paceline._step.watchers.shared_rate import SharedRate
-from paceline._step.watchers.summed_losses import SummedLosses
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.watchers.weight_copies import WeightCopies
 from paceline._step.window import Window
@@ -62,8 +62,9 @@ class OpenPhase:
         ]
         if backend.replicates:
             self.watchers += [ServerFit(setup, backend, replica), WeightCopies(setup, backend, replica)]
+            self.watchers.append(CarriedState(setup, backend, replica.model))
         else:
-            self.watchers += [self.step_hooks, SummedLosses(setup, self.gradients, self.losses)]
+            self.watchers.append(self.step_hooks)
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
             self.watchers.append(PushedLoss(setup, backend, self.gradients))
         if setup.has_groups and not backend.replicates:

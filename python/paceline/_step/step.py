@@ -321,7 +321,10 @@ class Step:
         setup, division = self._setup, self._setup.division
         if not setup.is_decoded and not (division.keeps_iterations and division.accumulation > 1):
             return self._gradients.weight
-        if self._is_weighed and setup.checked_batch and not setup.is_decoded:
+        if self._is_weighed and setup.checked_batch and setup.is_decoded:
+            text = "a gradient code weights the parts of a batch by their samples, and not by their tokens"
+            self._backend.report(Effect.UNCHECKED, "token_weights", text)
+        elif self._is_weighed and setup.checked_batch:
             fix = "Use a larger batch without accumulation" if setup.has_groups else "Leave out --sync"
             text = f"the run has weighted the slices of a step's batches by samples, and not by tokens. {fix}"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)

@@ -15,6 +15,10 @@ constexpr const char* kLateAtEnd = "a late worker has missed the last audit";
 constexpr const char* kTooSlow = "its other workers have become too slow";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
+audit::Choices audit_choices(const UserChoices& user) {
+  return {.is_exact = user.is_exact, .must_split = user.must_split, .offers_exact = !user.merges};
+}
+
 bool holds_batch(const protocol::Enroll& script) {
   return script.capacity >= script.global_batch && !script.auditing.has_sub_batches;
 }
@@ -43,7 +47,9 @@ bool is_cut_off(const core::LockstepStats& stats, const AuditSchedule& schedule)
 }  // namespace
 
 Audits::Audits(RunState& run, const Job& job)
-    : run_(run), job_(job), judge_(job.script, *run.stats.lockstep, job.planner_input.user) {}
+    : run_(run),
+      job_(job),
+      judge_(job.script, *run.stats.lockstep, audit_choices(job.planner_input.user)) {}
 
 // ---- what the run learns ----
 
@@ -79,7 +85,8 @@ std::vector<protocol::Finding> Audits::review() {
   if (!attempt_) return {};
   const bool may_overflow = std::ranges::any_of(
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
-  const std::optional<AuditDecision> decision = judge_.judge(*attempt_, steps_.begin, may_overflow);
+  const std::optional<audit::AuditDecision> decision =
+      judge_.judge(*attempt_, steps_.begin, may_overflow);
   if (!decision) return {};
   return apply(*decision);
 }
@@ -88,8 +95,8 @@ bool Audits::explains_drift() const {
   return attempt_ && !stats_.shared && !job_.planner_input.user.must_split;
 }
 
-std::vector<protocol::Finding> Audits::apply(AuditDecision decision) {
-  using enum AuditDecision::Next;
+std::vector<protocol::Finding> Audits::apply(audit::AuditDecision decision) {
+  using enum audit::AuditDecision::Next;
   run_.metrics.count_audit(decision.audit_result, decision.warning, decision.limit);
   if (decision.next == Control) attempt_->add_controls();
   if (decision.next == Extend) attempt_->extend();
@@ -140,7 +147,7 @@ Needs::Audit Audits::needed_audit(const Plan& plan, std::uint64_t step) const {
 bool Audits::is_near_end(std::uint64_t step) const {
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   return schedule_.is_near_end(job_.script, step, end, run_.out.now(),
-                               judge_.rounding() != AuditJudge::Rounding::None,
+                               judge_.rounding() != audit::AuditJudge::Rounding::None,
                                has_costly_audits(job_.plan, job_.script));
 }
 
@@ -221,14 +228,15 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
   return best ? std::optional(best->second) : std::nullopt;
 }
 
-AuditTeam Audits::team_of(const Plan& plan, WorkerId reference) const {
+audit::AuditTeam Audits::team_of(const Plan& plan, WorkerId reference) const {
   const sync::Batching& batch = job_.planner_input.batch;
-  AuditTeam team{.reference = reference,
-                 .capacity = batch.samples,
-                 .batch = batch,
-                 .can_add_dry_runs = job_.script.auditing.can_add_dry_runs,
-                 .audits_alone = job_.script.auditing.has_private_samples,
-                 .is_first = run_.progress.rule().audit_result == protocol::AuditResult::None};
+  audit::AuditTeam team{
+      .reference = reference,
+      .capacity = batch.samples,
+      .batch = batch,
+      .can_add_dry_runs = job_.script.auditing.can_add_dry_runs,
+      .audits_alone = job_.script.auditing.has_private_samples,
+      .is_first = run_.progress.rule().audit_result == protocol::AuditResult::None};
   const std::optional<sync::StepTime> best = run_.step_times.of(reference);
   for (const auto& [worker, share] : plan.shares) {
     if (worker == reference || share == 0 || run_.roster.find(worker) == nullptr) continue;
@@ -236,12 +244,12 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId reference) const {
     team.auditors.push_back({worker, time && best ? time->of(share) / best->of(share) : 0});
     team.capacity = std::min(team.capacity, run_.roster.at(worker).script.capacity);
   }
-  std::ranges::stable_sort(team.auditors, {}, &AuditTeam::Auditor::slowdown);
+  std::ranges::stable_sort(team.auditors, {}, &audit::AuditTeam::Auditor::slowdown);
   return team;
 }
 
 // Divides the batch around the audit passes. The step has no shares if nobody is free to train it.
-AuditStep Audits::step_for(AuditOrders orders, WorkerId reference, bool may_share) const {
+AuditStep Audits::step_for(audit::AuditOrders orders, WorkerId reference, bool may_share) const {
   AuditStep step{.orders = std::move(orders)};
   sync::Batching batch = job_.planner_input.batch;
   const auto is_free = [&](WorkerId id) {
@@ -272,7 +280,7 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId reference, bool may_shar
   return step;
 }
 
-void Audits::begin(AuditTeam team, std::uint64_t step) {
+void Audits::begin(audit::AuditTeam team, std::uint64_t step) {
   attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.wants_large_parts());
   steps_ = {step, 0};
   began_ = run_.out.now();
@@ -283,7 +291,7 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
 // slow for that, an auditor makes this pass instead. Shared steps are worth a longer wait, because
 // only a pass on the reference worker compares its script with the others.
 AuditStep Audits::continue_attempt(std::uint64_t step) {
-  const AuditTeam& team = attempt_->team();
+  const audit::AuditTeam& team = attempt_->team();
   const protocol::AuditResult result = run_.progress.rule().audit_result;
   const bool has_passed =
       result == protocol::AuditResult::Mean || result == protocol::AuditResult::Sum;
@@ -293,7 +301,8 @@ AuditStep Audits::continue_attempt(std::uint64_t step) {
   ++steps_.count;
   if (!team.can_add_dry_runs && may_be_short(step))
     return step_for(attempt_->empty_orders(), reference, may_share);
-  const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), reference, may_share);
+  const AuditStep next =
+      step_for(audit::AuditAttempt(*attempt_).next_orders(), reference, may_share);
   const bool is_away = !team.can_add_dry_runs && !next.orders.at(reference).tasks.empty();
   const double slowdown = schedule_.has_unaudited() ? 1 / kMinSpeed : kFarSlower;
   if (is_away && (next.shares.empty() || !can_step_without(reference, slowdown)))
@@ -341,15 +350,16 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
 // The main worker makes the real steps.
 void Audits::begin_in_background(const Plan& plan, std::uint64_t step) {
   const WorkerId main = run_.roster.main();
-  AuditTeam team = team_of(plan, main);
+  audit::AuditTeam team = team_of(plan, main);
   team.is_background = team.audits_alone = true;
   begin(std::move(team), step);
   if (!plan.trains(main) || !holds_batch(run_.roster.at(main).script))
     apply(judge_.give_up("the main worker cannot compute a whole batch at once"));
 }
 
-AuditOrders Audits::background_orders() {
-  return is_background() && !attempt_->is_handed_out() ? attempt_->next_orders() : AuditOrders();
+audit::AuditOrders Audits::background_orders() {
+  return is_background() && !attempt_->is_handed_out() ? attempt_->next_orders()
+                                                       : audit::AuditOrders();
 }
 
 bool Audits::cancel_background() {

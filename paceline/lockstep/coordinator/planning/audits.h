@@ -4,8 +4,9 @@
 #include <optional>
 #include <vector>
 
-#include "paceline/lockstep/audit/judge.h"
-#include "paceline/lockstep/audit/schedule.h"
+#include "paceline/audit/judge.h"
+#include "paceline/lockstep/coordinator/planning/audit_schedule.h"
+#include "paceline/lockstep/coordinator/rounds/round.h"
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
 namespace paceline::lockstep {
@@ -53,7 +54,7 @@ class Audits {
 
   // ---- audits in the background, at a barrier
   void begin_in_background(const Plan& plan, std::uint64_t step);
-  AuditOrders background_orders();
+  audit::AuditOrders background_orders();
   bool is_background() const { return attempt_ && attempt_->team().is_background; }
   WorkerId reference() const { return attempt_->team().reference; }
   bool cancel_background();  // Returns false if there is no such audit.
@@ -66,18 +67,18 @@ class Audits {
   bool is_scheduled(std::uint64_t step) const;
   bool needs_whole_step(const Plan& plan) const;
   bool can_step_without(WorkerId reference, double slowdown) const;
-  AuditTeam team_of(const Plan& plan, WorkerId reference) const;
-  AuditStep step_for(AuditOrders orders, WorkerId reference, bool may_share) const;
-  void begin(AuditTeam team, std::uint64_t step);
+  audit::AuditTeam team_of(const Plan& plan, WorkerId reference) const;
+  AuditStep step_for(audit::AuditOrders orders, WorkerId reference, bool may_share) const;
+  void begin(audit::AuditTeam team, std::uint64_t step);
   AuditStep continue_attempt(std::uint64_t step);
-  std::vector<protocol::Finding> apply(AuditDecision decision);
+  std::vector<protocol::Finding> apply(audit::AuditDecision decision);
 
   RunState& run_;
   const Job& job_;
   const core::AuditStats& stats_ = run_.stats.lockstep->audits;
   AuditSchedule schedule_;
-  AuditJudge judge_;
-  std::optional<AuditAttempt> attempt_;
+  audit::AuditJudge judge_;
+  std::optional<audit::AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
   Time began_{};
 };

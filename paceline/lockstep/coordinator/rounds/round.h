@@ -6,13 +6,20 @@
 #include <optional>
 #include <vector>
 
-#include "paceline/lockstep/audit/attempt.h"
+#include "paceline/audit/attempt.h"
 #include "paceline/lockstep/coordinator/recovery/drift.h"
 #include "paceline/lockstep/coordinator/recovery/journal.h"
 #include "paceline/lockstep/coordinator/state/run_state.h"
 #include "paceline/lockstep/replica.h"
 
 namespace paceline::lockstep {
+
+// A step in which some workers make audit passes. The others take over their parts.
+struct AuditStep {
+  std::map<WorkerId, std::uint64_t> shares;
+  audit::AuditOrders orders = {};
+  double seconds = 0;  // Estimate, without the exchange.
+};
 
 // The steps that the workers of a plan make between two reports.
 struct Round {

@@ -302,8 +302,19 @@ Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) 
   worker.has_script_state = join.has_script_state;
   worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
   worker.reached = join.reached;
+  worker.absence = {};
   worker.fingerprint = join.fingerprint;
   return {JoinStatus::Admitted, worker.incarnation};
+}
+
+bool Roster::is_absent(WorkerId worker, std::uint64_t batch) const {
+  const protocol::Range absence = workers_[worker.value].absence;
+  const bool is_inside = batch >= absence.begin && batch - absence.begin < absence.count;
+  return is_inside && worker != machines_.main();
+}
+
+void Roster::set_absence(WorkerId worker, protocol::Range batches) {
+  workers_[worker.value].absence = batches;
 }
 
 void Roster::reach(WorkerId worker, std::uint64_t position) {

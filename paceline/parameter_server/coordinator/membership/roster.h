@@ -126,6 +126,9 @@ class Roster {
   // The end of the last samples that the worker has pushed, or had begun when it joined.
   std::uint64_t reached(WorkerId worker) const { return workers_[worker.value].reached; }
   void reach(WorkerId worker, std::uint64_t position);
+  // Whether the worker wants no part of this batch (protocol::Audited::absence).
+  bool is_absent(WorkerId worker, std::uint64_t batch) const;
+  void set_absence(WorkerId worker, protocol::Range batches);
   bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
   bool is_short_of_memory(WorkerId worker) const {
     return workers_[worker.value].is_short_of_memory;
@@ -178,6 +181,7 @@ class Roster {
     std::uint64_t reads_ahead = 0;
     std::string fingerprint = {};
     std::uint64_t reached = 0;
+    protocol::Range absence = {};
     Time heard{};
     std::vector<std::uint64_t> replaced = {};  // The last processes that lost this slot.
   };

@@ -302,7 +302,7 @@ class OneBatchAtATime final : public EqualParts {
   // The main worker gets one part of each batch, so a batch does not begin without it.
   bool has_more_for(WorkerId worker) const override {
     const Batch free = ledger_.peek(worker, has_others());
-    if (free.count == 0 || free.begin >= batch_end()) return false;
+    if (free.count == 0 || free.begin >= batch_end() || is_absent(worker)) return false;
     if (!main_.is_trusted()) return true;
     const bool has_begun = free.begin / step_size() < main_.next_batch();
     if (worker == main_.worker()) return !has_begun || main_.may_repeat(free);
@@ -330,6 +330,17 @@ class OneBatchAtATime final : public EqualParts {
   }
 
  private:
+  // Samples that another worker has given back matter more than a loop's count.
+  bool is_absent(WorkerId worker) const {
+    const std::uint64_t batch = ledger_.first_open() / step_size();
+    return roster_.is_absent(worker, batch) && main_.is_trusted() && !ledger_.has_returned();
+  }
+
+  std::uint64_t parts() const override {
+    const auto is_present = [&](WorkerId worker) { return !is_absent(worker); };
+    return static_cast<std::uint64_t>(std::ranges::count_if(roster_.ready_workers(), is_present));
+  }
+
   std::uint64_t batch_end() const { return (ledger_.first_open() / step_size() + 1) * step_size(); }
 
   const MainLoop& main_;

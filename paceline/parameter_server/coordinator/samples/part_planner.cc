@@ -160,7 +160,7 @@ std::optional<protocol::Range> PartPlanner::next_ahead(WorkerId helper, const Te
              delay_of(other, team) <= main_begins;
     });
     main_is_free = main_begins + (gets_help ? std::min(alone, team.batch_seconds) : alone);
-    if (batch < first || head < 2 * team.grain) continue;
+    if (batch < first || head < 2 * team.grain || parts_.roster.is_absent(helper, batch)) continue;
 
     // A lost packet can double an exchange, so a distant helper keeps that time in reserve.
     const double fade = fade_of(end_batch() - batch);
@@ -264,7 +264,7 @@ bool PartPlanner::will_reach(WorkerId helper, std::uint64_t batch) const {
   const Helper& state = state_of(helper);
   const bool is_idle =
       parts_.slots[helper] == SlotState::Drained && state.epoch_end == parts_.ledger.samples();
-  return state.next_batch <= batch && !is_idle;
+  return state.next_batch <= batch && !is_idle && !parts_.roster.is_absent(helper, batch);
 }
 
 std::uint64_t PartPlanner::rounded(double share, const Team& team) const {

@@ -1,4 +1,4 @@
-"""Computes this worker's audit passes. paceline/lockstep/audit plans and judges them.
+"""Computes this worker's audit passes. paceline/audit plans and judges them.
 
 An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. An audit pass is the
 forward and backward pass over one part, or over the whole. The worker sends only a small sketch of its gradient.
@@ -266,7 +266,6 @@ class Auditor(Watcher):
             return
         seconds = self._gradients.work_time() - began - (audit_pass.sketch_seconds if audit_pass else 0.0)
         nanoseconds = round(1e9 * seconds)
-        assert self._backend.replicates
         if audit_pass and audit_pass.stash and audit_pass.stash.written:
             step.has_diverged = True
             self._writes.keep_whole(audit_pass.stash.written)
@@ -275,6 +274,7 @@ class Auditor(Watcher):
             result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
             self._backend.send_sketch(result)
         else:
+            assert self._backend.replicates
             self._backend.send_calibrated(window.task.number, nanoseconds)
         if window.is_dry_run:
             self._cursor.audits.end_dry_run()

@@ -17,7 +17,7 @@ import functools
 import torch
 
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Backend, Effect, traits_of
 from paceline._state.replica import Replica
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
@@ -160,7 +160,8 @@ class CounterWatch(Watcher):
         if not (mismatch and self._may_count):
             return
         settings = self._setup.settings
-        if settings.policy not in ("", "bsp") and not settings.is_main_now:  # It gets the main script's rates.
+        may_miss_steps = settings.policy and not traits_of(settings.policy).applies_whole_supersteps
+        if may_miss_steps and not settings.is_main_now:  # It gets the main script's rates.
             return
         self._report_count(f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}")
 

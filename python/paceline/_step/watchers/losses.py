@@ -110,16 +110,6 @@ class LossWeigher(Watcher):
         self._has_terms = self._is_weighed = self._is_left_to_script = self._are_labels_counted = False
         _thread.weigher = self if self._setup.division.batch_size else None
 
-    @property
-    def has_given_weight(self) -> bool:
-        """Whether the script or an adapter has said by which count this iteration's loss divides."""
-        return self._is_left_to_script or (self._are_labels_counted and not self.has_assumed_weight)
-
-    @property
-    def has_assumed_weight(self) -> bool:
-        """Whether an adapter only assumes that the loss divides by its number of labels."""
-        return self._are_labels_counted and self._assumed_count is not None
-
     def leave_to_script(self) -> None:
         """The script has given this iteration its weight."""
         self._is_left_to_script, self._can_advise = True, False
@@ -303,9 +293,11 @@ class LossWeigher(Watcher):
         The explanation for the user waits for a real batch, because an audit's few samples would exaggerate the error.
         """
         setup, samples = self._setup, round(self._setup.division.samples_of(one))
-        if setup.must_slice or setup.settings.policy:
+        if setup.must_slice:
             return
         self._report(Effect.MULTIPLE, "sliced_loss", "", setup.division.batch_size)
+        if setup.settings.policy:  # The servers keep no batch whole.
+            return
         if step.window.trains and samples > 1 and not (self._is_explained or setup.keeps_batches_whole):
             self._is_explained = True
             error = max(term.slicing_error(samples) for term in terms)

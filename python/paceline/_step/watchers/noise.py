@@ -35,7 +35,7 @@ class NoiseWatch(Watcher):
         self._rnns = replica.model.layers_of(torch.nn.RNNBase)
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
-        self._watches_draws = backend.replicates
+        self._watches_draws = True
         # Whether this worker has had exactly the iterations of the script alone.
         self._is_lone = setup.settings.rank == 0
         self._optimizers = len(replica.optimizers)
@@ -55,7 +55,12 @@ class NoiseWatch(Watcher):
             self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
 
     def begin_read(self, step: Step, one: Iteration) -> None:
-        self._mark(step.window)
+        if not self._setup.is_decoded:  # A gradient code seeds the generators for each iteration, after its read.
+            self._mark(step.window)
+
+    def end_iteration(self, step: Step) -> None:
+        if self._setup.is_decoded:
+            self._compare()
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._updates = 0
@@ -184,7 +189,7 @@ class NoiseWatch(Watcher):
         Loaders move PyTorch's generator too, and only the order tells their seeds apart.
         """
         order, settings = self._setup.order, self._setup.settings
-        if not order or not settings.rank:
+        if not order or not settings.rank or self._setup.is_decoded:
             return False
         return order.has_other_draws or self._states[1:] != self._first_states[1:]
 

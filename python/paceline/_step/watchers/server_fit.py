@@ -1,6 +1,6 @@
 """Tells a run in lockstep if the parameter server would refuse the script, so that no hint recommends `--sync`.
 
-It also recommends the parameter server for sparse tables, once an audit has shown that its parts are right.
+It also recommends the parameter server for sparse tables, once an audit has passed.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import torch
 
 from paceline import _compat
-from paceline._base.backend import AuditResult, Backend, Effect
+from paceline._base.backend import Backend, Effect
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._engines.tables import find_tables
 from paceline._state.replica import Replica
@@ -41,8 +41,7 @@ class ServerFit(Watcher):
     def end_window(self, step: Step) -> None:
         if not self._is_checked and step.counts and step.has_trained:
             self._check(step)
-        # The servers divide each batch without an audit, and take the mean of the parts.
-        if self._should_recommend and step.window.rule.audit_result == AuditResult.MEAN:
+        if self._should_recommend and step.window.rule.has_passed_audit:
             self._should_recommend = False
             text = "use --sync bsp or --sync elastic_bsp, which send only the touched rows of the sparse tables"
             self._backend.report(Effect.NOTE, "servers_for_tables", text)

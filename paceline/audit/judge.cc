@@ -1,4 +1,4 @@
-#include "paceline/lockstep/audit/judge.h"
+#include "paceline/audit/judge.h"
 
 #include <algorithm>
 #include <cmath>
@@ -6,7 +6,7 @@
 
 #include "paceline/base/text.h"
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 namespace {
 
 using FindingEffect = protocol::Finding::Effect;
@@ -105,6 +105,7 @@ AuditJudge::Case AuditJudge::case_of(const Comparison& found, const AuditAttempt
   if (found.result == NoGradient) return Case::NoGradient;
   if (found.result == Unseeded) return Case::Unseeded;
   if (found.result == Mean || found.result == Sum || is_known) return Case::Passed;
+  if (found.result == Stateful) return may_retry ? Case::NeedsSecondBatch : Case::Failed;
   if (may_be_rounding && !attempt.has_controls()) return Case::NeedsControls;
   if (may_be_schedule && !attempt.is_extended()) return Case::NeedsRepeats;
   if (found.result == PartsDiffer && !attempt.is_large()) return Case::NeedsRealParts;
@@ -172,7 +173,7 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
       cat("sharing has changed ", change_text(error), ", though not for other samples");
   if (is_clear) {
     if (user_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
-    const std::string hint = user_.merges ? "" : ". With --exact, each step would stay whole";
+    const std::string hint = user_.offers_exact ? ". With --exact, each step would stay whole" : "";
     decision.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
     decision.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
   } else if (error > 0) {
@@ -184,6 +185,10 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
 AuditDecision AuditJudge::fail(const Comparison& found, const AuditTeam& team) {
   if (found.result != Comparison::Result::Unstable) seen_error_ = 0;  // The decision deals with it.
   if (found.result == Comparison::Result::PartsDiffer) return fail_parts(found.error, team);
+  if (found.result == Comparison::Result::Stateful) {
+    return refuse("carried_state", "the model carries state from one batch to the next",
+                  kHowToSlice, protocol::AuditResult::Varies);
+  }
   const std::string moves = "the same samples give another gradient in another iteration";
   if (found.result == Comparison::Result::Unstable) {
     // The same samples have given different gradients. One cause is a loop that picks its data by
@@ -215,7 +220,7 @@ AuditDecision AuditJudge::fail_parts(double error, const AuditTeam& team) {
   const std::string text = "slicing has changed " + change_text(error);
   // If each worker can get a micro-batch, whole ones leave nobody idle.
   if (error <= kSmallError && !user_.is_exact && micro_batches <= team.auditors.size()) {
-    const std::string hint = user_.merges ? "" : ". With --exact, such batches stay whole";
+    const std::string hint = user_.offers_exact ? ". With --exact, such batches stay whole" : "";
     return end({.audit_result = protocol::AuditResult::Close,
                 .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
   }
@@ -239,6 +244,8 @@ AuditDecision AuditJudge::refuse(const std::string& kind, const std::string& fou
                                  const std::string& advice, protocol::AuditResult audit_result) {
   AuditDecision decision{.audit_result = audit_result};
   if (!user_.must_split) {
+    decision.cause = found;
+    decision.advice = advice;
     decision.findings.push_back({FindingEffect::Multiple, kind,
                                  cat(found, ", so each step stays whole. ", advice),
                                  script_.global_batch});
@@ -256,4 +263,4 @@ std::string AuditJudge::suspect_steps() const {
   return cat(". Steps ", shared->begin + 1, " to ", shared->begin + shared->count, " are in doubt");
 }
 
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

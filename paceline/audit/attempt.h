@@ -4,13 +4,13 @@
 #include <map>
 #include <vector>
 
-#include "paceline/lockstep/audit/comparison.h"
-#include "paceline/lockstep/planner/limits.h"
+#include "paceline/audit/comparison.h"
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 
 // The workers of an audit, and what their script allows.
 struct AuditTeam {
+  static constexpr std::size_t kManyAuditors = 4;
   struct Auditor {
     WorkerId id;
     double slowdown = 0;  // Relative to the reference worker, or 0 if that is unknown.
@@ -28,18 +28,11 @@ struct AuditTeam {
 
   // Whether so many workers would wait for a whole batch that the passes need another order.
   bool has_many() const {
-    return auditors.size() >= kFewWorkers && !can_add_dry_runs && !audits_alone;
+    return auditors.size() >= kManyAuditors && !can_add_dry_runs && !audits_alone;
   }
 };
 
 using AuditOrders = std::map<WorkerId, protocol::Audit>;
-
-// A step in which some workers make audit passes. The others take over their parts.
-struct AuditStep {
-  std::map<WorkerId, std::uint64_t> shares;
-  AuditOrders orders = {};
-  double seconds = 0;  // Estimate, without the exchange.
-};
 
 // One attempt of an audit, on one batch. It plans which worker makes which AuditPass in which
 // step, and collects the sketches.
@@ -76,7 +69,8 @@ class AuditAttempt {
 
   // Adds the passes that tell rounding from a fault. They hold for the rest of the attempt.
   void add_controls();
-  void extend();  // Adds the repeats and cross-checks, which show why the parts differ.
+  void repeat_reference();  // Adds that pass once more, right after itself.
+  void extend();            // Adds the repeats and cross-checks, which show why the parts differ.
   void enlarge() { lay_out(largest_size()); }  // Begins again with the whole batch.
 
  private:
@@ -98,4 +92,4 @@ class AuditAttempt {
   std::uint32_t windows_ = 0;
 };
 
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

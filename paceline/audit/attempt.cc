@@ -1,9 +1,9 @@
-#include "paceline/lockstep/audit/attempt.h"
+#include "paceline/audit/attempt.h"
 
 #include <algorithm>
 #include <utility>
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 
 // A small attempt uses only the start of the batch, where the script puts samples that differ in
 // label and length. It takes two micro-batches, or else three times the smallest part, so that its
@@ -99,6 +99,10 @@ void AuditAttempt::add_controls() {
   add(AuditPass::Role::Control, reader, {0, size_}, windows_).dither = roundoff();
 }
 
+void AuditAttempt::repeat_reference() {
+  add(AuditPass::Role::Repeat, reference_runner_, {0, size_}, windows_);
+}
+
 // Under a framework such as Trainer, the workers keep no copy of the audited weights. The weights
 // have changed since the first passes, so the workers must make those again too.
 void AuditAttempt::extend() {
@@ -175,6 +179,7 @@ std::vector<AuditPass> AuditAttempt::passes_for(WorkerId auditor) const {
     if (!pick(Part, part, auditor)) return {};
     pick(Repeat, part, found.back().worker);
   }
+  if (!is_extended_) pick(Repeat, {0, size_}, auditor);
   for (const AuditPass::Role role : {CrossCheck, Control}) {
     for (const auto& [task, one] : passes_) {
       if (one.role == role) found.push_back(one);
@@ -197,4 +202,4 @@ std::vector<std::vector<AuditPass>> AuditAttempt::complete() const {
   return sets;
 }
 
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

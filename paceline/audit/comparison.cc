@@ -1,9 +1,9 @@
-#include "paceline/lockstep/audit/comparison.h"
+#include "paceline/audit/comparison.h"
 
 #include <algorithm>
 #include <cmath>
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 namespace {
 
 using Field = std::vector<float> protocol::Sketch::Entry::*;
@@ -218,12 +218,9 @@ Controls read_controls(std::span<const AuditPass> controls, const Comparer& usua
   return {swaps.is_explained ? AddUp : has_same_shapes ? Differ : Incomparable, dither};
 }
 
-}  // namespace
-
-Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool may_overflow) {
+Comparison compare_with_controls(Comparer comparer, std::span<const AuditPass> passes) {
   using enum Comparison::Result;
   using enum Controls::Swaps;
-  Comparer comparer = comparer_of(passes, earlier_norm, may_overflow);
   Comparison tight = compare_parts(comparer, passes);
   const bool has_controls = passes.back().role == AuditPass::Role::Control;
   if (!has_controls || tight.result <= NoGradient || tight.result == Unseeded) return tight;
@@ -244,6 +241,27 @@ Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool 
   return loose;
 }
 
+// A script may start a new state when its batch size changes, so only a pass of the same size shows
+// that state.
+bool differs_from_repeat(Comparer comparer, std::span<const AuditPass> passes) {
+  const auto repeat = std::ranges::find_if(passes, [&](const AuditPass& pass) {
+    return pass.role == AuditPass::Role::Repeat && pass.range == comparer.reference.range;
+  });
+  if (repeat == passes.end()) return false;
+  comparer.parts = comparer.repeats = {&*repeat};
+  return !comparer.deviation(kGradient, false).is_explained;
+}
+
+}  // namespace
+
+Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool may_overflow) {
+  const Comparer comparer = comparer_of(passes, earlier_norm, may_overflow);
+  const Comparison found = compare_with_controls(comparer, passes);
+  const bool adds_up = found.result <= Comparison::Result::Sum;
+  if (adds_up && differs_from_repeat(comparer, passes)) return {Comparison::Result::Stateful};
+  return found;
+}
+
 std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch) {
   // Some scripts need even parts. But if the run may slice micro-batches, the audit must do so too.
   const bool takes_pairs = batch.prefers_pairs && batch.multiple % 2 == 1 && batch.grain != 2 &&
@@ -259,4 +277,4 @@ std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batch
   return {{0, first * grain}, {first * grain, size - first * grain}};
 }
 
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

@@ -1,8 +1,8 @@
-#include "paceline/lockstep/audit/judge.h"
+#include "paceline/audit/judge.h"
 
 #include <gtest/gtest.h>
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 namespace judge_test {
 
 using enum AuditDecision::Next;
@@ -62,4 +62,4 @@ TEST_F(Judging, ARefusalGivesTheErrorOfRealPartsAndTheOptionThatSlices) {
 }
 
 }  // namespace judge_test
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

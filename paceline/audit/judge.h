@@ -5,11 +5,17 @@
 #include <string>
 #include <vector>
 
+#include "paceline/audit/attempt.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/lockstep/audit/attempt.h"
-#include "paceline/lockstep/planner/planner_input.h"
 
-namespace paceline::lockstep {
+namespace paceline::audit {
+
+// The user's options that matter to an audit.
+struct Choices {
+  bool is_exact = false;     // The user accepts no small error.
+  bool must_split = false;   // The user wants parts, whatever an audit finds.
+  bool offers_exact = true;  // A hint may recommend --exact.
+};
 
 // What follows from an attempt.
 struct AuditDecision {
@@ -25,6 +31,9 @@ struct AuditDecision {
   std::vector<protocol::Finding> findings = {};
   std::string warning = {};  // Why the shared steps are unchecked if the run ends now.
   double limit = 0;          // Of an audit that has passed, as in Comparison.
+  // Why the batches must stay whole, and what the user can do. Both are empty if they need not.
+  std::string cause = {};
+  std::string advice = {};
 };
 
 // Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
@@ -37,9 +46,7 @@ struct AuditDecision {
 // If other samples pass, the run shares its steps, but the verdict keeps the error.
 class AuditJudge {
  public:
-  // With `is_exact` the user accepts no small error, and with `must_split` wants parts in any case.
-  AuditJudge(const protocol::Enroll& script, const core::LockstepStats& stats,
-             const UserChoices& user)
+  AuditJudge(const protocol::Enroll& script, const core::LockstepStats& stats, Choices user)
       : script_(script), stats_(stats), user_(user) {}
 
   // What the audits have seen of arithmetic below float32.
@@ -84,7 +91,7 @@ class AuditJudge {
 
   const protocol::Enroll& script_;
   const core::LockstepStats& stats_;
-  UserChoices user_;
+  Choices user_;
   std::optional<Comparison> suspicion_;  // A difference of small parts in this audit.
   double harmless_error_ = 0;    // Error of small parts for which the real parts were close.
   double unrepeated_error_ = 0;  // Error that repeats of the same samples may still explain.
@@ -96,4 +103,4 @@ class AuditJudge {
   int retries_ = 0;   // Attempts of this audit that have shown nothing.
 };
 
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

@@ -1,10 +1,10 @@
-#include "paceline/lockstep/audit/comparison.h"
+#include "paceline/audit/comparison.h"
 
 #include <cmath>
 
 #include <gtest/gtest.h>
 
-namespace paceline::lockstep {
+namespace paceline::audit {
 namespace comparison_test {
 
 using enum AuditPass::Role;
@@ -102,4 +102,4 @@ TEST(AuditPasses, PartsCoverTheBatchAndObeyItsRules) {
 }
 
 }  // namespace comparison_test
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

@@ -22,7 +22,7 @@
 //   g(CBC) + g(AAC). Each sample keeps its position and its kernels, so the limit stays tight.
 // - One dithers each product of g(ABC), and so measures how far rounding moves this gradient. That
 //   is the limit for what a swap cannot show: the effects of size, padding and worker.
-namespace paceline::lockstep {
+namespace paceline::audit {
 
 // A forward and backward pass that only serves an audit. One worker computes some positions of the
 // audited batch with the audited weights, and sends a sketch of the gradient.
@@ -30,7 +30,7 @@ struct AuditPass {
   enum class Role : std::uint8_t {
     Reference,  // All positions at once.
     Part,
-    Repeat,      // A part again. It differs if the script depends on the position of its loop.
+    Repeat,      // A pass again. It differs if the script depends on the position of its loop.
     CrossCheck,  // The reference on another worker. It differs if the scripts have drifted apart.
     Control,
   };
@@ -55,6 +55,7 @@ struct Comparison {
     WorkersDiffer,  // The cross-check on `deviant` differs from it too.
     Unstable,       // The same samples give another gradient each time.
     Unseeded,       // The script draws for each sample, and the audit cannot fix these draws.
+    Stateful,       // The parts add up, but the reference differs if it follows itself.
   };
   // Why a Mean or a Sum holds, from the strongest evidence to the weakest.
   enum class Evidence : std::uint8_t {
@@ -80,4 +81,4 @@ Comparison compare(std::span<const AuditPass> passes, double earlier_norm, bool 
 // the audit would miss a wrong weighting.
 std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch);
 
-}  // namespace paceline::lockstep
+}  // namespace paceline::audit

@@ -1,0 +1,1 @@
+paceline_module(audit DEPS core)
