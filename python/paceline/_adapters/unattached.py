@@ -8,9 +8,9 @@ from collections.abc import Callable
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
-from paceline import _patches
 from paceline._base.environment import Settings
 from paceline._base.process import logger
+from paceline._patches import backward
 from paceline.errors import InvalidArgument
 
 _CALLS = 6  # Backward passes and optimizer steps until the warning.
@@ -38,12 +38,7 @@ class UnattachedWatch:
 
         So both calls count.
         """
-
-        def backward(original: Callable[..., None], *args: object, **kwargs: object) -> None:
-            self.on_call()
-            original(*args, **kwargs)
-
-        _patches.BACKWARD.wrap(torch.autograd, "backward", backward)
+        backward.add_check(self.on_call)
         register_optimizer_step_post_hook(self.on_call)
 
     def on_call(self, *_: object) -> None:

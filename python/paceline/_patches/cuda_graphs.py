@@ -9,13 +9,14 @@ backward pass.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
-from paceline import _compat, _patches
+from paceline import _compat
+from paceline._patches import backward
 from paceline.errors import InvalidArgument
 
 _FIX = (
@@ -27,13 +28,7 @@ _FIX = (
 @functools.cache
 def install() -> None:
     """A script may capture its step before it calls `paceline.prepare`, so this covers the whole process."""
-
-    def backward(original: Callable[..., None], tensors: object, *args: object, **kwargs: object) -> None:
-        if _compat.is_capturing() and _has_parameter(_leaves_of(tensors)):
-            raise InvalidArgument(_cause("backward()"), _FIX)
-        original(tensors, *args, **kwargs)
-
-    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)
+    backward.add_check(_check_backward)
     register_optimizer_step_post_hook(lambda optimizer, *_: check_update(optimizer))
 
 
@@ -43,9 +38,10 @@ def check_update(optimizer: Optimizer) -> None:
         raise InvalidArgument(_cause(f"{type(optimizer).__name__}.step()"), _FIX)
 
 
-def _leaves_of(losses: object) -> list[object]:
-    roots = [getattr(loss, "grad_fn", None) for loss in (losses if isinstance(losses, (list, tuple)) else [losses])]
-    return [getattr(node, "variable", None) for node in _compat.graph_nodes(roots)]
+def _check_backward(call: backward.Call) -> None:
+    nodes = _compat.graph_nodes(call.roots) if _compat.is_capturing() else ()
+    if _has_parameter(getattr(node, "variable", None) for node in nodes):
+        raise InvalidArgument(_cause("backward()"), _FIX)
 
 
 def _has_parameter(tensors: Iterable[object]) -> bool:

@@ -11,6 +11,7 @@ from paceline._step.step import Step
 from paceline._step.step_hooks import StepHooks
 from paceline._step.watchers.audit import Auditor
 from paceline._step.watchers.average_updates import AverageUpdates
+from paceline._step.watchers.backward_events import BackwardEvents
 from paceline._step.watchers.backward_writes import BackwardWrites
 from paceline._step.watchers.carried_state import CarriedState
 from paceline._step.watchers.counters import CounterWatch, SkipWatch
@@ -44,7 +45,8 @@ class OpenPhase:
         writes = ForwardWrites(setup, backend, replica.model)
         self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise, writes)
         self.step_hooks = StepHooks(setup, replica.optimizers)
-        self.losses = LossWeigher(setup, backend, lambda: self.watchers)
+        self.losses = LossWeigher(setup, backend)
+        backward_writes = BackwardWrites(replica.model)
         self.shared_rate = SharedRate(setup, backend, replica, self.gradients, counters)
         self.watchers: list[Watcher] = [
             counters,
@@ -53,7 +55,8 @@ class OpenPhase:
             noise,
             writes,  # Its copy must not count as time of the auditor's pass.
             self.auditor,
-            BackwardWrites(replica.model),
+            backward_writes,
+            BackwardEvents(setup, self.gradients, backward_writes, lambda: self.watchers),
             FrequencyScaling(setup, backend, replica.model),
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),

@@ -6,22 +6,16 @@ Such an update uses the gradient of one worker's samples, and the run can neithe
 from __future__ import annotations
 
 import contextlib
-import functools
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import NoReturn
 
-import torch
 
-from paceline import _compat, _patches
-from paceline._data.division import Iteration
+from paceline import _compat
 from paceline._state.tensors import FlatModel
 from paceline._state.values import checksums
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 from paceline.errors import InvalidArgument
-
-_thread = threading.local()  # Its `watch` is set during a window.
 
 
 def refuse_update_in_backward(what: str) -> NoReturn:
@@ -41,21 +35,11 @@ class BackwardWrites(Watcher):
         self._model = model
         self._windows = 0
         self._reads_bits = False
-        _install()
 
     def begin_window(self, step: Step) -> None:
         self._windows += step.window.trains
         # An audit's pass swaps the weights.
         self._reads_bits = step.window.trains and self._windows.bit_count() == 1
-
-    def begin_iteration(self, step: Step, one: Iteration) -> None:
-        _thread.watch = self
-
-    def end_iteration(self, step: Step) -> None:
-        _thread.watch = None
-
-    def close(self) -> None:
-        _thread.watch = None
 
     @contextlib.contextmanager
     def around_backward(self) -> Iterator[None]:
@@ -74,16 +58,3 @@ class BackwardWrites(Watcher):
     def _marks(self) -> list[int] | list[tuple[int, int]]:
         versions = _compat.write_counts(self._model.parameters)
         return list(zip(versions, checksums(self._model.parameters))) if self._reads_bits else versions
-
-
-@functools.cache
-def _install() -> None:
-    def backward(original: Callable[..., None], *args: object, **kwargs: object) -> None:
-        # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
-        watch = None if _compat.is_tracing() else getattr(_thread, "watch", None)
-        if watch is None or _compat.is_in_backward():
-            return original(*args, **kwargs)
-        with watch.around_backward():
-            original(*args, **kwargs)
-
-    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)

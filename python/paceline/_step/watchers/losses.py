@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol, SupportsFloat, cast
 import torch
 from torch.autograd.graph import Node
 
-from paceline import _compat, _patches
+from paceline import _compat
 from paceline._base import advice, transfers
 from paceline._base.backend import AuditResult, Backend, Effect
 from paceline._data.division import Iteration
@@ -91,8 +91,8 @@ class LossWeigher(Watcher):
     batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, watchers: Callable[[], Sequence[Watcher]]) -> None:
-        self._setup, self._watchers = setup, watchers
+    def __init__(self, setup: Setup, backend: Backend) -> None:
+        self._setup = setup
         self._report = functools.cache(backend.report)
         # Whether a call of `paceline.weight` could help.
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1
@@ -160,11 +160,6 @@ class LossWeigher(Watcher):
             on_host = transfers.number(denominator) if self._needs_weight() else denominator
             node.metadata[_CROSS_ENTROPY] = _Mean(denominator, on_host, of_labels, weights is not None, is_compiled)
             self._has_terms = True
-
-    def announce_backward(self, losses: Iterable[object]) -> None:
-        roots = [getattr(loss, "grad_fn", None) for loss in losses]
-        for watcher in self._watchers():
-            watcher.before_backward(roots)
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._step.joins_backward:
@@ -350,12 +345,4 @@ def _install() -> None:
         if weigher := getattr(_thread, "weigher", None):
             weigher.on_loss(*arguments)
 
-    def backward(original: Callable[..., None], tensors: object, *args: object, **kwargs: object) -> None:
-        # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
-        weigher = None if _compat.is_tracing() else getattr(_thread, "weigher", None)
-        if weigher and not _compat.is_in_backward():
-            weigher.announce_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
-        original(tensors, *args, **kwargs)
-
     _compat.watch_cross_entropy(on_loss)
-    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)

@@ -7,17 +7,13 @@ Their values are sent with the gradients and the replica, so no worker waits for
 
 from __future__ import annotations
 
-import functools
 import math
-import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
-import torch
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
-from paceline import _compat, _patches
 from paceline._base import advice
 from paceline._base.backend import Backend, report_unchecked
 from paceline._base.process import logger
@@ -36,8 +32,6 @@ _FIRST_LINES = 30  # Epochs that get a line, however short they are.
 _LINE_INTERVAL = 5.0  # Minimum seconds between two later lines.
 _TOLERANCE = 1e-3  # Relative difference between two validations that different devices explain.
 _MAX_VALUE = 2.0**36  # Replaces larger values and NaN, because step flags must be finite.
-
-_thread = threading.local()  # Its `gradients` are set during a window.
 
 
 class _Session(telemetry.SessionState, Protocol):
@@ -85,11 +79,7 @@ class LossReport(Watcher):
         return loss.whole_steps == steps
 
     def begin_window(self, step: Step) -> None:
-        session, setup = self._session, self._session.setup
-        self._loss = session.gradients.loss
-        if setup.order and not setup.logs_whole_loss:
-            _install()
-            _thread.gradients = session.gradients
+        self._loss = self._session.gradients.loss
         if not self.is_shared and self._has_other_workers(step.window):
             self.is_shared = True
 
@@ -101,11 +91,7 @@ class LossReport(Watcher):
     def end_iteration(self, step: Step) -> None:
         self.own_sums.reads.end_iteration(step.has_trained)
 
-    def pause_window(self, step: Step) -> None:
-        _thread.gradients = None
-
     def after_window(self, step: Step) -> None:
-        _thread.gradients = None
         window, setup, replica = step.window, self._session.setup, self._session.replica
         if not (setup.order and window.assignment and step.counts) or step.is_failed:
             return
@@ -164,7 +150,6 @@ class LossReport(Watcher):
         self._print()
 
     def close(self) -> None:
-        _thread.gradients = None
         self.own_sums.reads.end_iteration(has_trained=False)
 
     def _has_other_workers(self, window: Window) -> bool:
@@ -278,22 +263,3 @@ def _fix() -> str:
         "For the epoch's training loss, write step(paceline.epoch_loss(your_value)). "
         "Validate on all workers, without random draws"
     )
-
-
-def _is_scalar(value: object) -> bool:
-    return isinstance(value, torch.Tensor) and value.numel() == 1 and value.is_floating_point()
-
-
-@functools.cache
-def _install() -> None:
-    def backward(
-        original: Callable[..., None], tensors: object, grad_tensors: object = None, *args: object, **kwargs: object
-    ) -> None:
-        # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
-        gradients = None if _compat.is_tracing() else getattr(_thread, "gradients", None)
-        if gradients and not _compat.is_in_backward():
-            is_plain_loss = _is_scalar(tensors) and grad_tensors is None
-            gradients.announce_loss(tensors if is_plain_loss else None)
-        original(tensors, grad_tensors, *args, **kwargs)
-
-    _patches.BACKWARD.wrap(torch.autograd, "backward", backward)

@@ -1,0 +1,46 @@
+"""Tells the parts of a session about each backward pass of an iteration."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+
+from paceline._data.division import Iteration
+from paceline._patches import backward
+from paceline._step.gradients import GradientAverager
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.backward_writes import BackwardWrites
+from paceline._step.watchers.watcher import Watcher
+
+
+class BackwardEvents(Watcher):
+    """Gives the loss to `gradients`, and sends `before_backward` to the `watchers`."""
+
+    def __init__(
+        self,
+        setup: Setup,
+        gradients: GradientAverager,
+        writes: BackwardWrites,
+        watchers: Callable[[], Sequence[Watcher]],
+    ) -> None:
+        self._setup, self._gradients, self._writes, self._watchers = setup, gradients, writes, watchers
+
+    def begin_iteration(self, step: Step, one: Iteration) -> None:
+        backward.observe(self._around)
+
+    def end_iteration(self, step: Step) -> None:
+        backward.observe(None)
+
+    def close(self) -> None:
+        backward.observe(None)
+
+    @contextlib.contextmanager
+    def _around(self, call: backward.Call) -> Iterator[None]:
+        setup, roots = self._setup, call.roots
+        if setup.order and not setup.logs_whole_loss:
+            self._gradients.announce_loss(call.loss)
+        with self._writes.around_backward():
+            for watcher in self._watchers() if setup.division.batch_size else ():
+                watcher.before_backward(roots)
+            yield
