@@ -316,7 +316,7 @@ Json alerts_json(const core::RunStats& stats) {
 using core::Assessment;
 
 std::string audits_text(const core::RunStats& stats) {
-  const core::AuditStats audits = stats.lockstep ? stats.lockstep->audits : core::AuditStats{};
+  const core::AuditStats audits = stats.lockstep ? stats.lockstep->audits : stats.pushes.audits;
   if (audits.passed + audits.failed == 0) return "";
   if (audits.passed == 0 && !audits.shared) return "batches not split after an audit";
   std::string text = cat(counted(audits.passed, "audit"), " passed");
@@ -498,11 +498,11 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["samples_missing"] = or_null(samples_missing(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
   out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
-  out["audit_tolerance"] =
-      lockstep && lockstep->audits.passed > 0 ? Json(lockstep->audits.tolerance) : Json();
-  out["audits"] =
-      lockstep ? Json{{"passed", lockstep->audits.passed}, {"failed", lockstep->audits.failed}}
-               : Json();
+  const core::AuditStats& audits = lockstep ? lockstep->audits : stats.pushes.audits;
+  out["audit_tolerance"] = audits.passed > 0 ? Json(audits.tolerance) : Json();
+  out["audits"] = lockstep || config.is_script()
+                      ? Json{{"passed", audits.passed}, {"failed", audits.failed}}
+                      : Json();
   out["collective_exchanges"] = lockstep ? Json(lockstep->collective_exchanges) : Json();
   out["repeated_steps"] = lockstep ? Json(lockstep->repeated_steps) : Json();
   out["stalls"] = lockstep ? list_of(lockstep->stalls, stall_json) : Json();
