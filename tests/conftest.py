@@ -82,6 +82,14 @@ def plain_advice():
         advice.caller = "script"
 
 
+@pytest.fixture(autouse=True)
+def plain_gradients():
+    """The script of an earlier test may have failed with an open exchange."""
+    if read_watch := sys.modules.get("paceline._step.read_watch"):
+        for watch in read_watch._armed.copy():
+            watch.disarm()
+
+
 def pytest_configure(config):
     """Starts the warm Pythons. The processes of pytest-xdist inherit their address."""
     import warm_python
