@@ -456,6 +456,41 @@ class LockstepWorker:
 
     def group_failed(self, id: int, problem: bytes) -> None: ...
 
+class AuditDecision:
+    """What follows from an audit."""
+
+    @property
+    def result(self) -> AuditResult: ...
+
+    @property
+    def warning(self) -> str: ...
+
+    @property
+    def limit(self) -> float: ...
+
+    @property
+    def cause(self) -> str: ...
+
+    @property
+    def advice(self) -> str: ...
+
+    @property
+    def findings(self) -> list[tuple[Effect, str, str]]: ...
+
+class SoloAudit:
+    """The audits that one worker makes alone."""
+
+    def __init__(self, *, positions: int, min_part: int, grain: int, prefers_pairs: bool, capacity: int, may_count: bool, may_overflow: bool, must_split: bool) -> None: ...
+
+    def begin(self, step: int, known: AuditResult) -> None: ...
+
+    def take(self, sketch: paceline._base.backend.Sketch) -> None: ...
+
+    def advance(self) -> paceline._base.backend.Audit | None: ...
+
+    @property
+    def decision(self) -> AuditDecision: ...
+
 class Answer(enum.Enum):
     WAIT = 0
 
@@ -480,6 +515,21 @@ class Hyperparameters:
 
     @property
     def lr(self) -> float: ...
+
+class PolicyTraits:
+    """What a policy may do to a script's steps."""
+
+    @property
+    def applies_whole_supersteps(self) -> bool: ...
+
+    @property
+    def drops_late_pushes(self) -> bool: ...
+
+    @property
+    def leaves_out_stragglers(self) -> bool:
+        """Whether a synchronous step may end without its slowest workers."""
+
+def traits_of(policy: str) -> PolicyTraits: ...
 
 class PolicyWorker:
     """
@@ -551,6 +601,11 @@ class PolicyWorker:
 
     def state_facts(self, description: str) -> None:
         """Sends the `profile` of this JSON object as protocol::StepFacts."""
+
+    def report_audits(self, result: AuditResult, passed: int, tolerance: float, absence: tuple[int, int], refusal: str) -> None:
+        """Sends protocol::Audited."""
+
+    def audit_result(self) -> AuditResult: ...
 
     def share_rates(self, step: int, rates: Sequence[float]) -> None: ...
 
