@@ -36,6 +36,7 @@ class Stream:
     def __init__(self, _device=None):
         self.idle_at = 0.0
         self.events = collections.deque()
+        self.recorded = self.awaited = 0  # Numbers of the last event, and of the last one that the script has awaited.
 
     def query(self):
         return self.idle_at <= time.monotonic()
@@ -47,25 +48,33 @@ class Stream:
         Event(self).synchronize()
 
 
+def _is_script():
+    return not threading.current_thread().name.startswith("paceline")
+
+
 class Event:
     """The device reaches an event only when somebody waits for it or for a later one.
 
-    So no count of waits depends on timing.
+    Paceline's threads may wait for the script's events at any time, so the script must still wait for these itself.
+    Then no count of waits depends on timing.
     """
 
     def __init__(self, stream, copy=None):
         self._stream, self._copy, self._due, self._is_reached = stream, copy, stream.idle_at, False
-        stream.events.append(self)
+        self._is_of_script = _is_script()
+        with _lock:
+            self._number = stream.recorded = stream.recorded + 1
+            stream.events.append(self)
 
     def query(self):
-        return self._is_reached
+        return self._number <= self._stream.awaited if self._is_of_script and _is_script() else self._is_reached
 
     def synchronize(self):
-        if not threading.current_thread().name.startswith("paceline"):
+        if _is_script():
+            self._stream.awaited = max(self._stream.awaited, self._number)
             places = (f"{frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_stack(sys._getframe()))
-            caller = next(
-                (place for place in places if not place.startswith((__file__, torch.__path__[0] + os.sep))), "torch"
-            )
+            helpers = __file__, torch.__path__[0] + os.sep, "transfers.py"
+            caller = next((place for place in places if not any(helper in place for helper in helpers)), "torch")
             waits["/".join(caller.split(os.sep)[-2:])] += 1
         if (seconds := self._due - time.monotonic()) > 0:
             time.sleep(seconds)

@@ -294,6 +294,40 @@ def test_an_all_reduce_keeps_16_bits_and_waits_for_no_segment(monkeypatch):
     subprocess.run([sys.executable, "-c", ALL_REDUCE], check=True)
 
 
+# The means of the eight buckets arrive one by one.
+EARLY_MEANS = """
+from unittest import mock
+import sim_device, torch
+from paceline._base.backend import Assignment, ReducedFlags
+from paceline._state import tensors
+from paceline._step.gradients import GradientAverager
+
+tensors._BUCKET = 8
+weights = torch.nn.ParameterList(torch.zeros(8, device="sim") for _ in range(8))
+model, vector = tensors.FlatModel([weights]), torch.zeros(9 + 64)
+
+def arrivals():
+    vector.mul_(2)
+    return range(9 + 56, 0, -8)
+
+exchange = mock.Mock(
+    vector=vector, flat=model.view(vector[9:]), arrivals=arrivals, await_mean=lambda: 1.0, reduced_flags=ReducedFlags
+)
+gradients = GradientAverager(model, [], False)
+gradients.begin(exchange, assignment=Assignment(0, "synchronous", []))
+loss = sum(own.sum() for own in weights)
+sim_device.waits.clear()
+loss.backward()
+assert sim_device.waits.total() == 2, f"one for the backward pass, and one after the commit: {sim_device.waits}"
+assert all((own.grad.cpu() == 2).all() for own in weights)
+"""
+
+
+def test_an_early_mean_costs_no_wait(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
+    subprocess.run([sys.executable, "-c", EARLY_MEANS], check=True)
+
+
 def test_only_messages_cross_and_doctor_finds_a_missing_wait(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
     subprocess.run([sys.executable, "-c", COPIES], check=True)

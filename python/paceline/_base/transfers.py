@@ -148,8 +148,11 @@ class Copier:
         self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None], in_thread: bool = False
     ) -> None:
         """The job uses these tensors. Until `wait`, it must keep them alive, and nothing else may change them."""
-        devices = {tensor.device for tensor in tensors if tensor is not None and not tensor.is_cpu}
+        devices = _accelerators_of(tensors)
         self._marks = [Mark(device) for device in devices]
+        self._submit(job, devices, in_thread)
+
+    def _submit(self, job: Callable[[], object], devices: set[torch.device], in_thread: bool = False) -> None:
         streamed = [device for device in devices if _streams(device)]
         if streamed or self._last or (in_thread and not devices):
             # The thread is gone when Python exits, and the run may still need the model.
@@ -178,6 +181,15 @@ class Copier:
         """Calls `start` and `wait`."""
         self.start(job, tensors)
         return self.wait()
+
+    def follow_up(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None]) -> float:
+        """Works like `run`, but does not wait for the script's streams. They must have had no work since `wait`."""
+        self._submit(job, _accelerators_of(tensors))
+        return self.wait()
+
+
+def _accelerators_of(tensors: Iterable[torch.Tensor | None]) -> set[torch.device]:
+    return {tensor.device for tensor in tensors if tensor is not None and not tensor.is_cpu}
 
 
 def _run_job(

@@ -146,8 +146,10 @@ class GradientExchange:
             if sends or is_collective:
                 route.ready(self._starts[number], float(weight))
 
-        # A bucket without gradients writes zeros to the vector, so it needs that device's side stream too.
-        self._model.copier.start(job, [*gradients, route.vector], in_thread=is_collective and sends)
+        # A bucket without gradients writes zeros to the vector, so it needs that device's side stream too. After the
+        # last bucket, all devices are idle.
+        used = [*gradients, route.vector, *(() if number else self._model.one_per_device)]
+        self._model.copier.start(job, used, in_thread=is_collective and sends)
         return route
 
     def _store_arrivals(self, targets: Tensors, is_possible: bool) -> tuple[int, int]:
@@ -160,21 +162,23 @@ class GradientExchange:
             for offset in self.own.arrivals():
                 arrived = bisect.bisect_left(self._starts, offset)
                 if arrived < missing:
-                    self._store(self.own.flat, self._model.buckets[arrived:missing], targets)
+                    buckets = self._model.buckets[arrived:missing]
+                    job = functools.partial(self._copy_means, self.own.flat, buckets, targets)
+                    self._model.copier.follow_up(job, targets)
                 missing, intact = arrived, min(intact, arrived)
         return missing, intact
 
     def _store(self, flat: TensorViews, buckets: list[range], targets: Tensors, buffers: Tensors = ()) -> float:
         """Returns the seconds that the copies have cost."""
-
-        def job() -> None:
-            if buffers:
-                flat.store(range(len(buffers)), buffers)
-            for bucket in buckets:
-                flat.store(bucket, targets[self._places(bucket)], float(self._scale))
-
+        job = functools.partial(self._copy_means, flat, buckets, targets, buffers)
         # A vector on the device needs no side stream.
         return self._model.copier.run(job, [*buffers, *targets] if flat.vector.is_cpu else ())
+
+    def _copy_means(self, flat: TensorViews, buckets: list[range], targets: Tensors, buffers: Tensors = ()) -> None:
+        if buffers:
+            flat.store(range(len(buffers)), buffers)
+        for bucket in buckets:
+            flat.store(bucket, targets[self._places(bucket)], float(self._scale))
 
     def _replace_targets(
         self, flat: TensorViews, targets: list[torch.Tensor | None], has_means: list[float], weight: SupportsFloat
