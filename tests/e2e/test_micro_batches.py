@@ -15,11 +15,11 @@ REDUCTION = os.environ["REDUCTION"]
 model = torch.nn.ParameterList(torch.zeros(1 << 17) for _ in range(2))
 optimizer = torch.optim.SGD(model.parameters(), lr=1 if REDUCTION == "sum" else 24)
 loader = torch.utils.data.DataLoader(range(24 * 30), batch_size=24)
-paceline.prepare(model, optimizer, loader, loss_reduction=REDUCTION)
+paceline.prepare(model, optimizer, loader, loss_reduction="sum" if REDUCTION == "sum" else "mean")
 for rows in loader:
-    for micro in rows.split(4):
-        loss = -(model[0][micro] + model[1][micro]).sum()
-        (loss if REDUCTION == "sum" else loss / len(rows)).backward()
+    for micro in rows.split(8 if REDUCTION == "constant" else 4):
+        losses = -(model[0][micro] + model[1][micro])
+        {"sum": losses.sum(), "mean": losses.sum() / len(rows), "constant": losses.mean() / 3}[REDUCTION].backward()
     assert "POLICY" in os.environ or model[0].grad.count_nonzero() == 24
     optimizer.step()
     optimizer.zero_grad()
@@ -28,7 +28,8 @@ torch.save([weights[: 24 * 30].detach().clone() for weights in model], "counts.p
 
 
 @pytest.mark.parametrize(
-    "policy, reduction", [("", "sum"), pytest.param("dssp", "mean", marks=pytest.mark.full)], ids=["lockstep", "dssp"]
+    "policy, reduction",
+    [("", "constant"), *(pytest.param(*case, marks=pytest.mark.full) for case in [("", "sum"), ("dssp", "mean")])],
 )
 def test_unequal_numbers_of_backward_passes_train_each_sample_once(tmp_path, policy, reduction):
     (tmp_path / "train.py").write_text(CUTTING)

@@ -68,10 +68,17 @@ def test_each_worker_sees_the_gradient_of_the_whole_batch(name, seed):
 
 @pytest.mark.parametrize("name, result", [("sum", AuditResult.SUM), ("cross entropy", AuditResult.MEAN)])
 def test_an_audit_takes_the_passes_of_a_batch_as_one(name, result):
-    run = FakeRun(lambda _: [9, 3], audit=True)
-    weights, _ = run.train(lambda session: train(session, LOSSES[name]), 2)[0]
+    run = FakeRun(lambda _: [9, 3], background_audit=True)
+    weights, _ = run.train(lambda session: train(session, LOSSES[name], depends_on_iteration_count=False), 2)[0]
     torch.testing.assert_close(weights, train(None, LOSSES[name])[0])
     assert run.rule.audit_result == result and not run.findings
+
+
+@pytest.mark.parametrize("micro", [6, 12])
+def test_an_audit_that_fits_into_one_micro_batch_leaves_larger_parts_unchecked(micro):
+    run = FakeRun(lambda _: [3, 9], background_audit=True)
+    run.train(lambda session: train(session, micro=micro, depends_on_iteration_count=False), 2)
+    assert set(run.findings) == ({(Effect.UNCHECKED, "micro_batches")} if micro == 6 else set())
 
 
 def test_a_step_that_fails_is_repeated():

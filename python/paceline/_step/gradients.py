@@ -72,6 +72,8 @@ class GradientAverager:
         Number of backward passes since `begin`.
     is_open
         Whether the next backward pass would join the last one.
+    joined_passes
+        Number of backward passes in the last exchange, without the deferred ones.
     has_edited_open
         Whether the script has changed a gradient of an open exchange in this step, through a reference of its own.
     is_pending
@@ -167,7 +169,7 @@ class GradientAverager:
         self.on_gradient: Callable[[int], None] | None = None
         self.factor, self.loss = 1.0, StepLoss()
         self.schedule_flags = self.reduced_schedule_flags = ScheduleFlags()
-        self.deferred = self.backward_passes = 0
+        self.deferred = self.backward_passes = self.joined_passes = 0
         self.is_pending, self.is_failed, self.is_audit_only = False, is_failed, False
         self.has_edited_open = False
 
@@ -247,6 +249,7 @@ class GradientAverager:
             return
         if not self.exchange.own:  # Clipping would hide how large the gradient was.
             self.check_norm(is_scaled=True)
+        self.joined_passes = self.joined_passes + 1 if self.is_open else 1
         self.is_open = True
         if self.accumulator or not self._joins_passes:
             self.complete_backward()

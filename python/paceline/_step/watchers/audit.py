@@ -30,6 +30,7 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers import rounding
 from paceline._step.watchers.forward_writes import ForwardWrites
+from paceline._step.watchers.micro_batches import MicroBatches
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.sketch import sketch
 from paceline._step.watchers.watcher import Watcher
@@ -150,6 +151,7 @@ class Auditor(Watcher):
         self._pass: _AuditPass | None = None
         self._updated: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
         self._iteration = contextlib.ExitStack()
+        self._micro_batches = MicroBatches(setup, backend)
 
     def close(self) -> None:
         self._close_window()
@@ -236,6 +238,7 @@ class Auditor(Watcher):
         self._iteration.close()
 
     def end_window(self, step: Step) -> None:
+        self._micro_batches.note_step(step.window, self._gradients.joined_passes)
         self._send(step)
 
     def _begin_pass(self, step: Step) -> None:
@@ -272,6 +275,8 @@ class Auditor(Watcher):
         if audit_pass:
             result = audit_pass.result
             result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
+            if not self._micro_batches.accepts_audit(window, self._gradients.joined_passes):
+                result.entries.clear()
             self._backend.send_sketch(result)
         else:
             assert self._backend.replicates

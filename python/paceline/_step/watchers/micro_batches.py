@@ -1,0 +1,52 @@
+"""Makes an audit cover a loop that cuts its batch into micro-batches.
+
+An audit has only a few samples, which may fit into one micro-batch. It then takes `loss / 4` for a mean, although the
+gradient grows with the number of micro-batches.
+"""
+
+from __future__ import annotations
+
+import functools
+
+from paceline._base.backend import Backend, Effect
+from paceline._step.setup import Setup
+from paceline._step.window import Window
+
+
+class MicroBatches:
+    """Compares the backward passes of a batch in real steps and in audit passes."""
+
+    def __init__(self, setup: Setup, backend: Backend) -> None:
+        self._batch_size = setup.checked_batch if setup.order and setup.loss_reduction != "sum" else 0
+        self._replicates = backend.replicates
+        self._report = functools.cache(backend.report)
+        self._whole = 0  # Passes of a whole batch, or 0 if this worker has had none.
+        self._audited: set[int] = set()
+
+    def note_step(self, window: Window, passes: int) -> None:
+        if not (self._batch_size and window.trains):
+            return
+        samples = len(window.iterations[-1].indices)
+        if samples == self._batch_size:
+            self._whole = passes
+        elif len(self._audited) == 1 and passes > max(self._audited) and not _covers(window, samples, passes):
+            text = (
+                "the loop cuts its batch into micro-batches, and the audit has seen only one. "
+                'If each one is divided by a constant, give paceline.prepare() loss_reduction="sum"'
+            )
+            self._report(Effect.UNCHECKED, "micro_batches", text)
+
+    def accepts_audit(self, window: Window, passes: int) -> bool:
+        """Returns False if the run must repeat the audit, with parts that have at least one micro-batch."""
+        if passes:
+            self._audited.add(passes)
+        if not (self._replicates and 0 < passes < self._whole) or _covers(window, self._batch_size, self._whole):
+            return True
+        effect = Effect.MIN_PART if self._batch_size % self._whole else Effect.MULTIPLE
+        self._report(effect, "micro_batches", "", -(-self._batch_size // self._whole))
+        return False
+
+
+def _covers(window: Window, samples: int, passes: int) -> bool:
+    """Says whether the smallest part is as large as a micro-batch."""
+    return max(window.rule.multiple, window.rule.min_part) * passes >= samples
