@@ -68,8 +68,8 @@ class Progress:
         return self.period > 1 or not self.is_aligned
 
     def updates_in(self, steps: int) -> int:
-        """Converts steps to the optimizer steps that they have begun. Messages name only those."""
-        return -(-steps // max(1, self.period))
+        """Converts steps to the optimizer steps that they complete. Messages name only those."""
+        return steps // max(1, self.period)
 
     def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
         """This worker has made the step."""

@@ -114,5 +114,5 @@ class OwnSums:
         if round(self._share, 2) >= 1:
             return ""
         self._is_named = not self._first_index
-        scope = "the steps since the script's start" if self._first_index else "this worker's share, as under DDP"
-        return f". The loop's own sums cover only {scope}: {self._share:.0%} of the samples"
+        scope = " of the steps since its start" if self._first_index else ", as under DDP"
+        return f". The loop's own sums cover only this worker's share{scope}: {self._share:.0%} of the samples"

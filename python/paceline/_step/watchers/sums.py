@@ -129,7 +129,7 @@ class LossReport(Watcher):
         if loss.has_several_losses:
             scope += ", sum of the backward passes of a batch"
         part = (
-            f"steps 1 to {session.progress.updates_in(loss.steps)} of "
+            f"steps 1 to {max(1, session.progress.updates_in(loss.steps))} of "
             if is_early and loss.steps < session.setup.epoch_steps
             else ""
         )
