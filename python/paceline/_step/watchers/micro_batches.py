@@ -32,7 +32,7 @@ class MicroBatches:
         elif len(self._audited) == 1 and passes > max(self._audited) and not _covers(window, samples, passes):
             text = (
                 "the loop cuts its batch into micro-batches, and the audit has seen only one. "
-                'If each one is divided by a constant, give paceline.prepare() loss_reduction="sum"'
+                "The result is wrong if their losses are means, and are divided by a constant"
             )
             self._report(Effect.UNCHECKED, "micro_batches", text)
 
