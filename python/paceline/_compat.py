@@ -277,7 +277,7 @@ def is_in_compiler() -> bool:
 
 def never_compiled(function: Callable[..., object]) -> Callable[..., object]:
     """Does what `torch.compiler.disable` does, but imports the compiler only at the first call."""
-    return cast("Callable[..., object]", torch._disable_dynamo(function))
+    return cast("Callable[..., object]", torch._compile._disable_dynamo(function))
 
 
 def is_capturing() -> bool:

@@ -90,6 +90,7 @@ class GradientAverager:
         self._joins_passes = joins_passes
         self._reads = ReadWatch(model.parameters, self.complete_backward)
         self._watched = {*model.optimized[:1], *model.optimized[-1:]}
+        self.is_open = False
         self._writes: int | None = None  # Writes to the watched gradients, while an exchange is open.
         self.exchange = GradientExchange(model, self._fetch_scale)
         self.norms = NormCheck(model)
