@@ -26,8 +26,6 @@ def main() -> None:
     )
     parser.add_argument("--write", action="store_true", help="also put the results into the documentation")
     args = parser.parse_args()
-    if args.write and not args.data:
-        parser.error("the documentation shows both data sets, so --write needs --data")
     folder = args.out.resolve()
     tasks = [plan.FASHION]
     if args.data:

@@ -68,6 +68,11 @@ class Measure(NamedTuple):
         mean = fmean(self.by_seed(results, contest))
         return "diverged" if math.isnan(mean) else f"{mean:{self.number_format}}{self.unit}"
 
+    def spread(self, results: Results, contest: plan.Contest) -> str:
+        values = self.by_seed(results, contest)
+        low, high = (f"{value:{self.number_format}}{self.unit}" for value in (min(values), max(values)))
+        return f"{low} to {high}"
+
     def case(self, results: Results, contest: plan.Contest, minimum: float) -> Case:
         """A case holds if the mean reaches `minimum`, and no seed loses to the rival."""
         values = self.by_seed(results, contest)

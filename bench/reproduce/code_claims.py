@@ -19,7 +19,7 @@ SAMPLES = 16  # Samples in one partition of the batch.
 LOADS = (2, 3, 4, 5, 6)  # Values of the work d.
 FIELDS = {
     "our code": "floats_sent",
-    "best rank-agnostic code": "floats_rank_agnostic",
+    "best general-purpose code": "floats_rank_agnostic",
     "sufficient factors (always d = 2)": "floats_sufficient_factors",
     "lower bound": "lower_bound",
 }
@@ -83,7 +83,7 @@ def reaches_bound() -> Case:
 def of_codes() -> list[Claim]:
     """Tests Paceline's code. We have only the abstract of the thesis, so we cannot test its code as published."""
     rivals = [
-        sends_less("against the best rank-agnostic code, at equal work", 2, "floats_rank_agnostic"),
+        sends_less("against the best general-purpose code, at equal work", 2, "floats_rank_agnostic"),
         sends_less("against sufficient factors, at equal work", 2, "floats_sufficient_factors"),
         sends_less("against sufficient factors, at three times their work", 6, "floats_sufficient_factors"),
     ]
@@ -123,5 +123,6 @@ def draw(file: Path) -> None:
 def finding() -> str:
     return (
         f"For a {SIDE}×{SIDE} layer, it uploads {1 - ratio(2, 'floats_rank_agnostic'):.0%} less than the best "
-        f"rank-agnostic code, but only {1 - ratio(2, 'floats_sufficient_factors'):.1%} less than sufficient factors."
+        "general-purpose gradient code, "
+        f"but only {1 - ratio(2, 'floats_sufficient_factors'):.1%} less than sufficient factors."
     )

@@ -9,9 +9,10 @@ import live
 import plan
 import tables
 import thresholds
-from claims import SPEED
+from claims import ACCURACY, SPEED
 from matplotlib.figure import Figure
 from tables import Table, Trials
+from trainings import Results
 
 STYLE = """
 body { font: 15px/1.5 system-ui, sans-serif; color: #1f2328; max-width: 1100px; margin: 2em auto; padding: 0 1em }
@@ -61,8 +62,8 @@ def draw(trials: Trials, file: Path) -> None:
 
 
 def sections(trials: Trials) -> dict[str, list[Block]]:
-    """Returns the report by heading. The documentation has a marker with each heading."""
-    task, fashion = next(iter(trials.items()))
+    """Returns the report by heading."""
+    fashion = next(iter(trials.values()))
     return {
         "Verdicts": [CURVES, tables.verdicts(trials)],
         "DynamicSSP and ElasticBSP": [
@@ -72,9 +73,45 @@ def sections(trials: Trials) -> dict[str, list[Block]]:
         ],
         "Accuracy at equal time": [tables.equal_time(trials)],
         "ElasticBSP with less time": [tables.less_time(trials)],
-        "Rivals": [tables.rivals(task, fashion)],
-        "Low rank": [tables.code_cases(), CODES, Table(code_claims.SETTING, *code_claims.table())],
+        "Rivals": [*tables.rankings(trials)],
+        "Low rank": low_rank(),
     }
+
+
+def low_rank() -> list[Block]:
+    return [tables.code_cases(), CODES, Table(code_claims.SETTING, *code_claims.table())]
+
+
+def page_sections(trials: Trials) -> dict[str, list[Block]]:
+    """Returns the documentation's blocks by marker. CIFAR-10 has its own marker, so the others do not need it."""
+    (task, fashion), *others = trials.items()
+    first = {task: fashion}
+    blocks: dict[str, list[Block]] = {
+        "Verdicts": [CURVES, tables.verdicts(first), spread(fashion)],
+        "DynamicSSP and ElasticBSP": [
+            tables.policy_cases(first),
+            tables.untuned(fashion),
+            tables.gains_at_equal_time(first),
+        ],
+        "Rivals": [tables.rivals(task, fashion)],
+        "Low rank": low_rank(),
+    }
+    return blocks | {other.title: [digest(other, results)] for other, results in others}
+
+
+def spread(results: Results) -> str:
+    return (
+        f"**The seeds differ widely.** With one slow worker, ElasticBSP converges {SPEED.spread(results, CORRECTED)} "
+        f"as fast as BSP in Paceline, and {SPEED.spread(results, UNCORRECTED)} as published."
+    )
+
+
+def digest(task: plan.Task, results: Results) -> str:
+    speed, accuracy = (measure.case(results, CORRECTED, 0).measured for measure in (SPEED, ACCURACY))
+    return (
+        f"On {tables.setting(task)} with one slow worker, ElasticBSP in Paceline converges {speed} as fast as BSP, "
+        f"and ends at {accuracy}. At equal time, it ends at {tables.gain_at_equal_time(results)}."
+    )
 
 
 def html(block: Block) -> str:
@@ -105,7 +142,6 @@ def write(trials: Trials, folder: Path) -> None:
 <h1>The claims of the two theses</h1>
 """
     content = sections(trials)
-    content["Rivals"] = [*tables.rankings(trials)]
     content[thresholds.HEADING] = [*thresholds.section(next(iter(trials)), folder)]
     content["Learning rates"] = [tables.grids(task, results) for task, results in trials.items()]
     for heading, blocks in content.items():
@@ -120,17 +156,19 @@ def findings(trials: Trials) -> str:
     return (
         "- **Elastic synchronization** (Xing Zhao, York University, 2020). In short simulated trainings with one "
         f"straggler (Fashion-MNIST, {plan.FASHION_WEIGHTS:,} weights, steps of {min(steps)} and {max(steps)} s), "
-        f"ElasticBSP converges {SPEED.mean(fashion, CORRECTED)} as fast as tuned BSP. "
-        f"That needs our staleness correction and cooldown ({SPEED.mean(fashion, UNCORRECTED)} without).\n"
+        f"ElasticBSP converges {SPEED.spread(fashion, CORRECTED)} as fast as tuned BSP, depending on the seed. "
+        f"That needs our staleness correction and cooldown ({SPEED.spread(fashion, UNCORRECTED)} without).\n"
         "- **Fault-tolerant gradients** (Mohammad Zare Ahangarkolaei, Sharif University of Technology, 2020). "
         f"We have only its abstract, so we designed our own low-rank code. {code_claims.finding()}"
     )
 
 
 def publish(trials: Trials, folder: Path) -> None:
-    for picture in (CURVES, CODES):
-        shutil.copy(folder / picture.file, live.ROOT / "docs/pictures")
-    for heading, blocks in sections(trials).items():
+    pictures = live.ROOT / "docs/pictures"
+    task, fashion = next(iter(trials.items()))
+    draw({task: fashion}, pictures / CURVES.file)
+    shutil.copy(folder / CODES.file, pictures)
+    for heading, blocks in page_sections(trials).items():
         live.publish("docs/explanation/reproduction.md", heading, "\n\n".join(map(markdown, blocks)) + "\n")
     live.publish("README.md", "findings", findings(trials))
-    thresholds.publish(next(iter(trials)), folder)
+    thresholds.publish()

@@ -66,8 +66,6 @@ def verdicts(trials: Trials) -> Table:
     for number, claim in enumerate(code_claims.of_codes(), len(QUESTIONS) + 1):
         rows.append([f"{number}. {claim.text}", "not tested", short_verdict(claim)])
     caption = f"""Each policy has its best learning rate. "As published" uses the papers' update rule.
-Paceline corrects stale gradients, and lowers the learning rate for the last few updates.
-In Paceline, claim 1 also depends on how we count a worker's lead, and not only on the dynamic threshold.
 The verdicts hold for our short trainings: {" and ".join(map(setting, trials))}."""
     return Table(caption, ["claim", "as published", "in Paceline"], rows)
 
@@ -77,7 +75,7 @@ def policy_cases(trials: Trials) -> Table:
     caption = f"""Each case shows the mean, and the seeds in parentheses.
 Speed compares the times to the lower of the two final accuracies.
 Accuracy is compared after the same epochs. "Faster" needs {FASTER}x, and "higher" needs {HIGHER} points.
-A case holds if the mean reaches the claim and no seed loses. Cases without a data set use Fashion-MNIST."""
+A case holds if the mean reaches the claim and no seed loses."""
     return Table(caption, ["claim", "as published", "in Paceline"], rows)
 
 

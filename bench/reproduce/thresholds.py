@@ -2,7 +2,7 @@
 """What does DynamicSSP's dynamic threshold give against fixed thresholds?
 
 `dssp:S-S` has the fixed threshold S, and counts a worker's lead as `dssp:L-U` does. So only the threshold differs.
-`make reproduce` includes this experiment. It also runs alone, and then needs no CIFAR-10 to write its results.
+`make reproduce` includes this experiment. It also runs alone.
 """
 
 # ruff: noqa: E402
@@ -150,8 +150,8 @@ def markdown(*shown: Table) -> str:
     return "\n\n".join(table.markdown() for table in shown) + "\n"
 
 
-def publish(task: plan.Task, folder: Path) -> None:
-    live.publish("docs/explanation/reproduction.md", HEADING, markdown(*section(task, folder)))
+def publish() -> None:
+    live.publish("docs/explanation/reproduction.md", HEADING, markdown(equal_staleness()))
 
 
 def main() -> None:
@@ -161,7 +161,7 @@ def main() -> None:
     folder = live.ROOT / "build/reproduce"
     print(markdown(default_range(), *section(plan.FASHION, folder)))
     if args.write:
-        publish(plan.FASHION, folder)
+        publish()
 
 
 if __name__ == "__main__":

@@ -34,6 +34,14 @@ def test_a_claim_needs_the_mean_and_no_losing_seed(load):
     assert verdicts == ["reproduced", "in part", "open", "not reproduced"]
 
 
+def test_the_spread_names_the_slowest_and_the_fastest_seed(load):
+    trainings = load("trainings")
+    ours = [trainings.Curve([0, seconds], [10, 50], 0) for seconds in (4, 16, 2)]
+    rival = [trainings.Curve([0, 8], [10, 50], 0)] * 3
+    results = {"ours": trainings.Series({}, 1, ours), "rival": trainings.Series({}, 1, rival)}
+    assert load("claims").SPEED.spread(results, load("plan").Contest("", "ours", "rival")) == "0.50x to 4.00x"
+
+
 @pytest.mark.parametrize("first_rate", [1, 8, 256])
 def test_the_best_rate_comes_from_validation_data_and_lies_at_no_edge(load, first_rate):
     trainings = load("trainings")
