@@ -74,12 +74,12 @@ def sections(trials: Trials) -> dict[str, list[Block]]:
         "Accuracy at equal time": [tables.equal_time(trials)],
         "ElasticBSP with less time": [tables.less_time(trials)],
         "Rivals": [*tables.rankings(trials)],
-        "Low rank": low_rank(),
+        "Low rank": [tables.code_cases(), *low_rank()],
     }
 
 
 def low_rank() -> list[Block]:
-    return [tables.code_cases(), CODES, Table(code_claims.SETTING, *code_claims.table())]
+    return [CODES, Table(code_claims.SETTING, *code_claims.table())]
 
 
 def page_sections(trials: Trials) -> dict[str, list[Block]]:

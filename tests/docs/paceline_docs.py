@@ -86,7 +86,12 @@ def commands():
 
 
 def keys():
-    return paceline("check", "--keys").splitlines()
+    """The program's table without its column of types, which the defaults show. A key without one has its type."""
+    lines = ["| key | default | meaning |", "|---|---|---|"]
+    for row in paceline("check", "--keys").splitlines()[2:]:
+        key, kind, default, doc = row.split(" | ", 3)
+        lines.append(" | ".join([key, default if default.startswith("`") else f"{kind}; {default or 'unset'}", doc]))
+    return lines
 
 
 def told(release, apply, worker):
