@@ -27,7 +27,7 @@ for epoch in paceline.epochs(epochs):
         optimizer.zero_grad()
         torch.nn.functional.mse_loss(model(x), y).backward()
         optimizer.step()
-        seen += numbers.tolist()
+        seen += numbers.tolist() if paceline.should_step() else []
     with torch.no_grad():
         loss = torch.nn.functional.mse_loss(model(data.tensors[1]), data.tensors[2]).item()
     os.write(os.open("epochs", os.O_WRONLY | os.O_CREAT | os.O_APPEND), f"{json.dumps([seen, loss])}\\n".encode())

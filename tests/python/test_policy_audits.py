@@ -137,6 +137,17 @@ def test_a_counting_loop_has_the_right_count_in_each_step_that_it_trains(monkeyp
     assert not worker.servers.unchecked
 
 
+def test_should_step_is_false_in_the_passes_of_an_audit(monkeypatch):
+    worker, answers = Worker(monkeypatch, steps=2), []
+    for batch in worker.loader:
+        squares(worker.model, batch).backward()
+        answers.append(worker.session.should_step())
+        if answers[-1]:
+            worker.optimizer.step()
+            worker.optimizer.zero_grad()
+    assert answers == [False] * 4 + [True] * 2 and worker.reports == [(AuditResult.SUM, 1, "")]
+
+
 def test_a_later_audit_finds_a_term_that_begins_during_the_training(monkeypatch):
     calls = itertools.count()
     worker = Worker(monkeypatch, steps=420)

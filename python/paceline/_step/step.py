@@ -261,6 +261,8 @@ class Step:
             self.count_update(self.allows_update)
         if not self.ends_window:
             return False
+        if self.window.is_dry_run and not self._backend.replicates:  # No replica would undo the script's own work.
+            return False
         return self.may_commit or self.window.traits.fakes_step
 
     def may_update(self, optimizer: Optimizer) -> bool:
