@@ -261,7 +261,8 @@ class Step:
             self.count_update(self.allows_update)
         if not self.ends_window:
             return False
-        if self.window.is_dry_run and not self._backend.replicates:  # No replica would undo the script's own work.
+        # On the servers no replica undoes the script's own work. But a loop that may count must show its schedulers.
+        if self.window.is_dry_run and not (self._backend.replicates or self._setup.may_count):
             return False
         return self.may_commit or self.window.traits.fakes_step
 
@@ -318,10 +319,11 @@ class Step:
         """Returns the weight of the pushed gradient, which covers all iterations of the window.
 
         A gradient code fixes its weights in advance. So under a code the weight is the share of the samples, and never
-        a count of tokens.
+        a count of tokens. The same holds for a summed loss.
         """
         setup, division = self._setup, self._setup.division
-        if not setup.is_decoded and not (division.keeps_iterations and division.accumulation > 1):
+        has_several_batches = division.keeps_iterations and division.accumulation > 1
+        if not (setup.is_decoded or has_several_batches or self.is_sum):
             return self._gradients.weight
         if self._is_weighed and setup.checked_batch and setup.is_decoded:
             text = "a gradient code weights the parts of a batch by their samples, and not by their tokens"
