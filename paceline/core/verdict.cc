@@ -87,7 +87,11 @@ bool read_reasons(const nlohmann::json& start, const char* key, std::vector<Diff
 Assessment assess(const RunStats& stats) {
   using enum Assessment::Verdict;
   Assessment found{.differences = differences_of(stats)};
-  found.unchecked = stats.lockstep ? unchecked_of(*stats.lockstep) : unchecked_on_servers(stats);
+  if (stats.lockstep) {
+    found.unchecked = unchecked_of(*stats.lockstep);
+  } else if (std::ranges::all_of(found.differences, is_statistical)) {
+    found.unchecked = unchecked_on_servers(stats);
+  }
   for (const Difference& reason : stats.pushes.unchecked) add_reason(found.unchecked, reason);
   add_edits(stats, kUncheckedEdit, found.unchecked);
   if (stats.samples.applied <= stats.samples.before) {

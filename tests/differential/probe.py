@@ -116,6 +116,9 @@ def watch_policy(net, optimizer, read_state=dict):
     day = json.loads(pathlib.Path("day.json").read_text()) if is_shared else {"command": 0, "stop_step": None}
 
     def before_forward(*_):
+        session = paceline.Session.current()
+        if session and session.window.is_dry_run:  # The run begins only after the audit.
+            return
         record = {
             "step": paceline.steps(),
             "rank": paceline.rank(),
@@ -124,7 +127,8 @@ def watch_policy(net, optimizer, read_state=dict):
             "rate": optimizer.param_groups[0]["lr"],
         }
         _write(record | read_state())
-        if is_shared:  # No worker completes its first batch before the other one has a batch too.
+        # No worker completes its first batch before the other one has a batch too, unless that one leaves it out.
+        if is_shared and not (session.setup.checked_batch and session.window.weight == 1):
             pathlib.Path(f"ready-{day['command']}-{paceline.rank()}").touch()
             _wait_until(lambda: all(os.path.exists(f"ready-{day['command']}-{rank}") for rank in (0, 1)), _DEADLINE)
         # Each worker waits here, so none can end the training first.

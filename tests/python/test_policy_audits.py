@@ -137,7 +137,23 @@ def test_a_counting_loop_has_the_right_count_in_each_step_that_it_trains(monkeyp
     assert not worker.servers.unchecked
 
 
-def test_should_step_is_false_in_the_passes_of_an_audit(monkeypatch):
+@pytest.mark.parametrize("follows_steps", [False, True])
+def test_a_scheduler_catches_up_after_the_audit_without_another_iteration(monkeypatch, follows_steps):
+    worker = Worker(monkeypatch, steps=6, may_count=True)
+    worker.session.add(scheduler := torch.optim.lr_scheduler.ExponentialLR(worker.optimizer, 0.5))
+    worker.optimizer.param_groups[0]["lr"], iterations = 1, 0
+    for batch in worker.loader:
+        iterations += 1
+        mean(worker.model, batch).backward()
+        if worker.session.should_step():
+            worker.optimizer.step()
+            if follows_steps:
+                scheduler.step()
+    assert iterations == 6
+    assert [rate for (rate,), *_ in worker.servers.pushes] == ([1 / 16, 1 / 32] if follows_steps else [1, 1])
+
+
+def test_should_step_is_false_in_the_passes_of_a_declared_loop(monkeypatch):
     worker, answers = Worker(monkeypatch, steps=2), []
     for batch in worker.loader:
         squares(worker.model, batch).backward()

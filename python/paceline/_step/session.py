@@ -447,9 +447,12 @@ class Session:
 
         On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows
         whether the script calls its scheduler in each step. The scheduler can then catch up before the first real
-        update.
+        update. An audit's pass shows the same, and saves a loop that may count that iteration.
         """
         setup, schedules = self.setup, self.replica.schedules
+        if self.settings.policy and setup.may_count and step.window.is_dry_run:
+            for schedule in schedules:
+                schedule.begin_check()
         may_lag = self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)
         if not may_lag or step.window.is_dummy:
             return None
