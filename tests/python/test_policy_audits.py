@@ -130,10 +130,11 @@ def test_a_model_that_carries_state_is_refused(monkeypatch):
     assert "carries state" in worker.reports[0][2]
 
 
-def test_a_counting_loop_has_the_right_count_in_each_step_that_it_trains(monkeypatch):
-    (worker := Worker(monkeypatch, steps=430, may_count=True)).train(mean)
+@pytest.mark.parametrize("steps", [30, 430], ids=["near the end", "regular"])
+def test_a_counting_loop_has_the_right_count_in_each_step_that_it_trains(monkeypatch, steps):
+    (worker := Worker(monkeypatch, steps=steps, may_count=True)).train(mean)
     assert worker.reports[-1] == (AuditResult.MEAN, 2, "")
-    assert list(worker.counts) == list(worker.counts.values()) and len(worker.counts) == 430 - 2 * 4
+    assert list(worker.counts) == list(worker.counts.values()) and len(worker.counts) == steps - 2 * 4
     assert not worker.servers.unchecked
 
 
@@ -166,8 +167,8 @@ def test_should_step_is_false_in_the_passes_of_a_declared_loop(monkeypatch):
 
 def test_a_later_audit_finds_a_term_that_begins_during_the_training(monkeypatch):
     calls = itertools.count()
-    worker = Worker(monkeypatch, steps=420)
-    worker.train(lambda model, x: mean(model, x) + (contrastive(model, x) if next(calls) > 100 else 0))
+    worker = Worker(monkeypatch, steps=30)
+    worker.train(lambda model, x: mean(model, x) + (contrastive(model, x) if next(calls) > 20 else 0))
     assert [bool(refusal) for _, _, refusal in worker.reports] == [False, True]
 
 

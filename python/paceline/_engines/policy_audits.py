@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from paceline._base import advice
-from paceline._base.backend import Audit, AuditResult, Effect, Enrollment, PartRule, Sketch
+from paceline._base.backend import Audit, AuditResult, Effect, Enrollment, PartRule, Sketch, traits_of
 from paceline._base.environment import Settings
 from paceline._engines import policy_start
 from paceline._worker import AuditDecision, PolicyWorker, SoloAudit
@@ -16,6 +16,7 @@ from paceline._worker import AuditDecision, PolicyWorker, SoloAudit
 _STEPS_PER_PASS = 100  # Steps between two audits, for each pass of all workers. So audits take at most 1% of the time.
 _RETRY_STEPS = 20  # Steps until a first audit without a result is repeated. A loss scale has settled by then.
 _MIN_PASSES = 4
+_MIN_GAP, _COSTLY_GAP = 10, 100  # Steps before an audit near an epoch's end, as in lockstep's AuditSchedule.
 _UNAUDITED = (
     "no audit has shown that the parts of a batch add up to the whole, so the run has taken the loss for a mean"
 )
@@ -45,15 +46,16 @@ class PolicyAudits:
         self._passes = 0  # Runs of the loop's body in the open audit, or else in the last one.
         self._tolerance = 0.0
         self._absence = range(0)  # Batches of which this worker wants no part.
+        self._is_planned = False  # Whether an audit follows that absence.
         self._next_step: int | None = None  # First step at which it prepares another audit.
         self._findings: list[tuple[Effect, str, str]] = []  # They wait until the worker is in the run.
         self._has_uneven_labels = False
-        self._audit: SoloAudit | None = None
-        self._is_open = policy_start.audits(settings, enrollment)
-        if self._is_open:
-            self._audit = _solo_audit(settings, enrollment, scales_loss)
-            self._audit.begin(0, AuditResult.NONE)
         self._step = 0  # Step before which the last audit began.
+        self._is_open = False
+        self._audit: SoloAudit | None = None
+        if policy_start.audits(settings, enrollment):
+            self._audit = _solo_audit(settings, enrollment, scales_loss)
+            self._begin(0)
 
     @property
     def rule(self) -> PartRule:
@@ -78,13 +80,16 @@ class PolicyAudits:
         """The worker has got a part of this step. An audit may begin."""
         while self._findings:
             self._report(*self._findings.pop())
-        if self._next_step is None or step < self._next_step or self._settings.is_main_now:
+        if self._next_step is None or self._settings.is_main_now:
             return
-        if self._keeps_count and self._absence.start < self._next_step:
-            self._plan_absence(step, epoch_end)
-        elif step >= self._absence.stop and self._audit:
-            self._audit.begin(step, AuditResult(self.rule.audit_result))
-            self._is_open, self._passes, self._step = True, 0, step
+        if self._is_planned:
+            if step >= self._absence.stop:
+                self._begin(step)
+        elif step >= self._next_step or self._is_near_end(step, epoch_end):
+            if self._keeps_count:
+                self._plan_absence(step, epoch_end)
+            else:
+                self._begin(step)
 
     def note_slice(self, result: int) -> None:
         """The script trains a part of a batch, in a step with this `AuditResult`."""
@@ -96,13 +101,32 @@ class PolicyAudits:
         """The loss is a mean over labels, and the servers cannot weight the parts by them. DDP does not either."""
         self._has_uneven_labels = True
 
+    def _is_near_end(self, step: int, end: int) -> bool:
+        """A term of the loss may begin late, and any epoch may be the last one. So one worker audits before its end.
+
+        That only pays if the run can earn the verdict `same`. Of short epochs, it leaves some out.
+        """
+        if self._settings.rank != 1 or not traits_of(self._settings.policy).applies_whole_supersteps:
+            return False
+        gap = max(_MIN_GAP, end // 5, min(end // 2, _COSTLY_GAP) if self._keeps_count else 0)
+        last = self._absence_from(step).stop if self._keeps_count else step
+        return last + 2 >= end and step - self._step >= gap
+
+    def _absence_from(self, step: int) -> range:
+        first = step + 2 + self._enrollment.reads_ahead  # The run may have leased the batches before.
+        return range(first, first + (self._passes if self._passed else _MIN_PASSES))
+
     def _plan_absence(self, step: int, epoch_end: int) -> None:
         """The worker must be back before the epoch ends, because its script may validate there."""
-        first = step + 2 + self._enrollment.reads_ahead  # The run may have leased the batches before.
-        passes = self._passes if self._passed else _MIN_PASSES
-        if first + passes < epoch_end:
-            self._absence = range(first, first + passes)
+        absence = self._absence_from(step)
+        if absence.stop < epoch_end:
+            self._absence, self._is_planned = absence, True
             self._tell()
+
+    def _begin(self, step: int) -> None:
+        assert self._audit
+        self._audit.begin(step, AuditResult(self.rule.audit_result))
+        self._is_open, self._is_planned, self._passes, self._step = True, False, 0, step
 
     def _end(self, decision: AuditDecision) -> None:
         self._is_open = False

@@ -40,7 +40,8 @@ def test_a_summed_loss_has_the_weights_of_one_machine(tmp_path, engine, counts, 
     workers = 3 if counts else 4
     _, summary, weights = run(tmp_path, SCRIPT.format(counts=counts, loss=loss), "-n", workers, engine=engine)
     assert error_of(weights, tmp_path) < 1e-4
-    assert (summary["verdict"], summary["audits"]) == ("same", {"passed": workers - 1, "failed": 0})
+    # Each other worker audits at the start, and one of them near the end.
+    assert (summary["verdict"], summary["audits"]) == ("same", {"passed": workers, "failed": 0})
 
 
 def test_a_contrastive_loss_is_refused_before_the_first_step(tmp_path):
