@@ -16,10 +16,10 @@ torch.manual_seed(0)
 model = torch.nn.Linear(8, 8)
 start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
 optimizer = torch.optim.SGD(model.parameters())
-loader = torch.utils.data.DataLoader(torch.randn(16 * 20, 8), batch_size=16, shuffle=True)
+loader = torch.utils.data.DataLoader(torch.randn(16 * 40, 8), batch_size=16, shuffle=True)
 paceline.prepare(model, optimizer, loader, depends_on_iteration_count={counts})
 for step, x in enumerate(loader):
-    optimizer.param_groups[0]["lr"] = 0.01 / (1 + step * {counts})
+    optimizer.param_groups[0]["lr"] = 0.005 / (1 + step * {counts})
     optimizer.zero_grad()
     ({loss}).backward()
     optimizer.step()
@@ -31,7 +31,7 @@ CONTRASTIVE = "F.cross_entropy(model(x) @ x.T, torch.arange(len(x)))"
 @pytest.mark.parametrize(
     "engine, counts, loss",
     [
-        (["--sync", "bsp"], True, f"{SUM} + step / 20 * model(x).square().sum()"),
+        (["--sync", "bsp"], True, f"{SUM} + step / 80 * model(x).square().sum()"),
         pytest.param(["--code", "frc:s=1"], False, SUM, marks=pytest.mark.full),
     ],
     ids=["bsp", "code"],
@@ -40,8 +40,9 @@ def test_a_summed_loss_has_the_weights_of_one_machine(tmp_path, engine, counts, 
     workers = 3 if counts else 4
     _, summary, weights = run(tmp_path, SCRIPT.format(counts=counts, loss=loss), "-n", workers, engine=engine)
     assert error_of(weights, tmp_path) < 1e-4
-    # Each other worker audits at the start, and one of them near the end.
-    assert (summary["verdict"], summary["audits"]) == ("same", {"passed": workers, "failed": 0})
+    assert (summary["verdict"], summary["audits"]["failed"]) == ("same", 0)
+    # Each other worker audits at the start, and one of them near the end. A code does not wait for that one.
+    assert summary["audits"]["passed"] in ({workers} if counts else {workers - 1, workers})
 
 
 def test_a_contrastive_loss_is_refused_before_the_first_step(tmp_path):
