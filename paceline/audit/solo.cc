@@ -51,7 +51,7 @@ void SoloAudit::begin_attempt() {
                        .batch = script_.batch,
                        .can_add_dry_runs = true,
                        .audits_alone = true};
-  attempt_.emplace(open_.number + 1, team, judge_.wants_large_parts());
+  attempt_.emplace(open_.number + 1, team, is_large_ || judge_.wants_large_parts());
   attempt_->repeat_reference();
   open_ = attempt_->next_orders().at(kOnlyWorker);
 }

@@ -29,6 +29,7 @@ class SoloAudit {
 
   // Begins an audit before this step. `known` is the result that the run has followed so far.
   void begin(std::uint64_t step, protocol::AuditResult known);
+  void use_whole_batches() { is_large_ = true; }  // From the next attempt on.
   void take(const protocol::Sketch& sketch);
   // Returns the passes that lack their sketches, or null if the audit has ended.
   std::optional<protocol::Audit> advance();
@@ -46,6 +47,7 @@ class SoloAudit {
   protocol::Audit open_;                 // The attempt's passes that lack their sketches.
   AuditDecision decision_;
   std::uint64_t step_ = 0;
+  bool is_large_ = false;
 };
 
 }  // namespace paceline::audit

@@ -39,6 +39,7 @@ void bind_audit(nb::module_& module) {
           nb::kw_only(), "positions"_a, "min_part"_a, "grain"_a, "prefers_pairs"_a, "capacity"_a,
           "may_count"_a, "may_overflow"_a, "must_split"_a)
       .def("begin", &SoloAudit::begin, "step"_a, "known"_a)
+      .def("use_whole_batches", &SoloAudit::use_whole_batches)
       .def("take", &SoloAudit::take, "sketch"_a)
       .def("advance", &SoloAudit::advance)
       .def_prop_ro("decision", [](const SoloAudit& self) { return self.decision(); });

@@ -165,6 +165,18 @@ def test_should_step_is_false_in_the_passes_of_a_declared_loop(monkeypatch):
     assert answers == [False] * 4 + [True] * 2 and worker.reports == [(AuditResult.SUM, 1, "")]
 
 
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_micro_batches_get_an_audit_of_the_whole_batch(monkeypatch, is_refused):
+    """A micro-batch has up to 6 samples. Their means are right only if each one counts by its size."""
+    worker = Worker(monkeypatch, steps=3)
+    for batch in worker.loader:
+        worker.optimizer.zero_grad()
+        for micro in batch.split(6):
+            (mean(worker.model, micro) * (1 / 3 if is_refused else len(micro) / len(batch))).backward()
+        worker.optimizer.step()
+    assert [bool(refusal) for _, _, refusal in worker.reports] == [False, is_refused]
+
+
 def test_a_later_audit_finds_a_term_that_begins_during_the_training(monkeypatch):
     calls = itertools.count()
     worker = Worker(monkeypatch, steps=30)

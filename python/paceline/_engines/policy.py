@@ -271,6 +271,8 @@ class PolicyBackend:
             self._worker.report_difference(kind, text)
         elif effect is Effect.UNCHECKED:
             self._report_unchecked(kind, text[:_MAX_DIAGNOSTIC])
+            if kind == "micro_batches":
+                self._audits.note_micro_batches()
         elif effect is Effect.NOTE:
             self._warn(text)
         elif effect is Effect.SLICED:

@@ -97,6 +97,12 @@ class PolicyAudits:
             fix = advice.choose('. If it is a sum, give paceline.prepare() loss_reduction="sum"', "")
             self._report(Effect.UNCHECKED, "slicing", _UNAUDITED + fix)
 
+    def note_micro_batches(self) -> None:
+        """The loop cuts its batch into micro-batches, and the audit's few samples have fitted into one."""
+        if self._audit and self._next_step is not None:
+            self._audit.use_whole_batches()
+            self._next_step = 0
+
     def note_uneven_labels(self) -> None:
         """The loss is a mean over labels, and the servers cannot weight the parts by them. DDP does not either."""
         self._has_uneven_labels = True

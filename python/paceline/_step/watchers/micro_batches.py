@@ -29,12 +29,17 @@ class MicroBatches:
         samples = len(window.iterations[-1].indices)
         if samples == self._batch_size:
             self._whole = passes
-        elif len(self._audited) == 1 and passes > max(self._audited) and not _covers(window, samples, passes):
+        elif self._is_unaudited(window, samples, passes):
             text = (
                 "the loop cuts its batch into micro-batches, and the audit has seen only one. "
                 "The result is wrong if their losses are means, and are divided by a constant"
             )
             self._report(Effect.UNCHECKED, "micro_batches", text)
+
+    def _is_unaudited(self, window: Window, samples: int, passes: int) -> bool:
+        if not (self._replicates or self._audited):  # The main worker of the parameter server makes no audit.
+            return passes < self._whole
+        return len(self._audited) == 1 and passes > max(self._audited) and not _covers(window, samples, passes)
 
     def accepts_audit(self, window: Window, passes: int) -> bool:
         """Returns False if the run must repeat the audit, with parts that have at least one micro-batch."""
