@@ -1,5 +1,6 @@
 #include "paceline/launch/predictions.h"
 
+#include <algorithm>
 #include <charconv>
 #include <cstdio>
 #include <utility>
@@ -30,6 +31,15 @@ std::string float_text(float value) {
 const std::string& label_of(const trainers::Schema& schema,
                             const trainers::Prediction& prediction) {
   return schema.labels[static_cast<std::size_t>(prediction.value)];
+}
+
+bool looks_like_formula(std::string_view text) {
+  text.remove_prefix(std::min(text.find_first_not_of(' '), text.size()));
+  if (text.find_first_of("=+-@\t\r") != 0) return false;
+  const bool has_sign = text.front() == '+' || text.front() == '-';
+  const bool is_number =
+      has_sign && text.find_first_of("0123456789.") == 1 && parse_double(text.substr(1));
+  return !is_number;
 }
 
 // Each function returns the text to print.
@@ -69,8 +79,11 @@ class CsvPredictions final : public PredictionFormat {
   std::string end(const Status&) const override { return {}; }
 
  private:
-  static std::string cell(const std::string& text) {
-    if (text.find_first_of(",\"\r\n") == text.npos) return text;
+  // A spreadsheet would run a text such as "=1+1" as a formula. An apostrophe keeps it a text.
+  // The quotes also protect a text from a spreadsheet that separates cells by semicolons or tabs.
+  static std::string cell(std::string text) {
+    if (looks_like_formula(text)) text.insert(0, "'");
+    if (text.find_first_of(",;\t\"\r\n") == text.npos) return text;
     std::string quoted = "\"";
     for (const char c : text) quoted.append(c == '"' ? 2 : 1, c);
     return quoted + '"';
