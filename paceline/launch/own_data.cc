@@ -167,6 +167,13 @@ std::vector<store::Override> training_defaults(store::RunSpec spec, const store:
   return defaults;
 }
 
+std::string split_text(const trainers::Schema& schema) {
+  const auto time = std::ranges::find_if(schema.features, &trainers::Column::orders_rows);
+  if (time == schema.features.end())
+    return "chosen at random; for a time series, give later rows with --validation FILE";
+  return cat("the latest by ", trainers::quoted_cell(time->name), ", which orders the table");
+}
+
 // The columns that have the same note.
 struct NoteGroup {
   std::vector<std::string> columns;
@@ -271,9 +278,9 @@ std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
   const std::string sample = manifest.schema.image ? "image" : "row";
   std::string text = cat(counted(manifest.training_set().rows, "training " + sample), ", ",
                          counted(manifest.validation.rows, "validation " + sample));
-  const bool is_random = data.validation_path.empty() && !trainers::is_prepared(data.path);
-  if (is_random && !manifest.schema.image && manifest.validation.rows > 0)
-    text += " (chosen at random; for a time series, give later rows with --validation FILE)";
+  const bool has_split = data.validation_path.empty() && !trainers::is_prepared(data.path);
+  if (has_split && !manifest.schema.image && manifest.validation.rows > 0)
+    text += cat(" (", split_text(manifest.schema), ")");
   const std::vector<NoteGroup> groups = group_notes(manifest.notes);
   std::vector<std::string> lists;
   std::size_t width = 0;

@@ -93,6 +93,40 @@ def test_dates_train_and_each_file_is_read_by_its_own_conventions():
     assert predictions("new.csv", *options)["y"][0] == pytest.approx(predicted[2], rel=1e-5)
 
 
+def r2(predicted, truth):
+    return 1 - np.mean((np.asarray(predicted) - truth) ** 2) / np.var(truth)
+
+
+def test_the_score_of_a_time_series_is_that_of_its_latest_rows():
+    walk = np.random.default_rng(0).normal(size=300).cumsum()
+    table = pd.DataFrame({"day": pd.date_range("2023-01-01", periods=300).strftime("%d/%m/%Y"), "y": walk})
+    table.to_csv("t.csv", index=False)
+    done = paceline("train", "--data", "t.csv", "--target", "y", "--json", *SMALL)
+    assert "30 validation rows (the latest by 'day'" in done.stderr
+    predicted = predictions("t.csv")["y"]
+    assert json.loads(done.stdout)["r2"] == pytest.approx(r2(predicted[270:], walk[270:]), abs=1e-3)
+
+    table[35:36].to_csv("new.csv", index=False)  # 05/02/2023 does not show the order of its day and month.
+    assert predictions("new.csv")["y"][0] == pytest.approx(predicted[35], rel=1e-5)
+
+
+def test_a_long_tail_and_a_counter_explain_their_targets():
+    rng = np.random.default_rng(0)
+    amount = rng.lognormal(0, 2, 1000)
+    for x, y in [(amount, 2 * amount), (np.arange(1, 1001), np.arange(1000) + 10 * rng.normal(size=1000))]:
+        pd.DataFrame({"x": x, "y": y}).to_csv("t.csv", index=False)
+        paceline("train", "--data", "t.csv", "--target", "y", "-np", "2", "--sync", "bsp")
+        assert r2(predictions("t.csv")["y"], y) > 0.97
+
+
+def test_each_label_is_predicted_and_none_is_a_formula():
+    written = {"NA": "NA", "=1+1": "'=1+1", "@A1": "'@A1", "-1+2": "'-1+2", "-5": "-5", "a;=1": '"a;=1"'}
+    pd.DataFrame({"x": list("abcdef") * 50, "=y": list(written) * 50}).to_csv("t.csv", index=False)
+    paceline("train", "--data", "t.csv", "--target", "=y", "-np", "2", "--sync", "bsp")
+    assert paceline("predict", "latest", "t.csv").stdout.splitlines()[:7] == ["'=y", *written.values()]
+    assert json.loads(paceline("predict", "latest", "t.csv", "--json").stdout)["predictions"][:6] == list(written)
+
+
 def test_a_model_of_a_spreadsheets_file_reads_a_plain_file_by_that_files_conventions():
     rows = []
     for x in np.arange(300) * 7919 % 8000 - 3999.5:

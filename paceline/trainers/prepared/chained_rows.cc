@@ -23,6 +23,9 @@ ChainedRows::ChainedRows(std::vector<std::string> paths, CsvFormat format, CsvHi
       columns_(first->columns()),
       rows_(std::move(first)) {
   format_.has_header = rows_->has_header();
+  if (hints_.training != CsvFormat{}) return;  // A model's conventions hold for all files.
+  hints_.training = rows_->conventions();
+  hints_.had_decimal_comma = hints_.training.decimal == ',';
 }
 
 Result<bool> ChainedRows::next() {

@@ -12,7 +12,8 @@
 namespace paceline::trainers {
 
 // Reads several files as one table, and keeps only one of them open. The first file decides whether
-// all have a header. A file with other columns is an error.
+// all have a header, and the others fall back on its conventions. A file with other columns is an
+// error.
 class ChainedRows final : public RowReader {
  public:
   // `paths` has at least one file.
@@ -25,7 +26,7 @@ class ChainedRows final : public RowReader {
 
   const std::vector<std::string>& columns() const override { return columns_; }
   bool has_header() const override { return format_.has_header == true; }
-  bool has_decimal_comma() const override { return rows_->has_decimal_comma(); }
+  CsvFormat conventions() const override { return rows_->conventions(); }
   Result<bool> next() override;
   double progress() const override;
   std::string text(std::size_t column) const override { return rows_->text(column); }

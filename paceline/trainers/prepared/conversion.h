@@ -14,6 +14,7 @@
 #include "paceline/trainers/prepared/part_files.h"
 #include "paceline/trainers/prepared/partition.h"
 #include "paceline/trainers/prepared/prepare.h"
+#include "paceline/trainers/prepared/time_split.h"
 #include "paceline/trainers/tabular/profile.h"
 
 // What the conversions of tables and of images share. Only prepare() and partition() call them.
@@ -64,6 +65,7 @@ struct Input {
   std::string target;              // A column, or a .npy file.
   Splitter splitter;
   bool is_validation = false;
+  std::optional<TimeSplit> time_split = {};  // Replaces the splitter in a time series.
 
   const std::string& path() const { return paths.front(); }
 };

@@ -1,5 +1,6 @@
 // A table is read twice. The first pass profiles its columns, and gives the schema. The second pass
 // encodes the rows. A run with --init-from has a schema, and needs only the second pass.
+// A time series needs two more: one finds its latest rows, and one profiles the others.
 
 #include <algorithm>
 #include <set>
@@ -8,7 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/trainers/prepared/chained_rows.h"
 #include "paceline/trainers/prepared/conversion.h"
-#include "paceline/trainers/prepared/totals_row.h"
+#include "paceline/trainers/prepared/table_profile.h"
 
 namespace paceline::trainers {
 namespace {
@@ -46,7 +47,9 @@ Status for_each_row(const Conversion& conversion, Input input, LabeledRows& tabl
     if (!has_row) return fail(has_row.error());
     if (!*has_row && row > 0) return {};
     if (!*has_row) return fail(Code::Corruption, "the table has no rows", "add some", input.path());
-    if (auto ok = visit(input.splitter.next()); !ok) return ok;
+    const Split split =
+        input.time_split ? input.time_split->split_of(*table.rows, row) : input.splitter.next();
+    if (auto ok = visit(split); !ok) return ok;
   }
 }
 
@@ -119,125 +122,38 @@ Result<LabeledRows> open_with_schema(const Input& input, const Schema& schema,
               "give the same columns in the same order", input.path());
 }
 
+// A later pass must read the training file as the first one did.
+CsvFormat format_of_pass(const Conversion& conversion, const Input& input, CsvFormat format,
+                         const Schema& schema) {
+  if (!conversion.schema && !input.is_validation) format.has_header = schema.has_header;
+  return format;
+}
+
 // ---- the first pass ----
 
-class TableProfile {
- public:
-  TableProfile(const store::RunSpec::Data& data, const LabeledRows& table, const CsvFormat& format)
-      : options_{table.rows->columns().size(), data.max_categories, data.clip_outliers},
-        schema_{.target = target_column(table),
-                .columns = options_.columns,
-                .has_header = table.rows->has_header(),
-                .has_decimal_comma = table.rows->has_decimal_comma(),
-                .format = format,
-                .missing = list_of_names(data.missing)},
-        cells_(schema_.missing),
-        target_(schema_.target, target_type(data.task)) {
-    schema_.format.encoding = CsvFormat{}.encoding;  // A further file names its own.
-    const RowReader& rows = *table.rows;
-    const auto named_in = [&](const std::string& list) {
-      const auto positions = find_columns(rows, list_of_names(list), {}).value();
-      return std::set(positions.begin(), positions.end());
-    };
-    const auto ignored = named_in(data.ignore);
-    const auto numeric = named_in(data.numeric);
-    const auto categorical = named_in(data.categorical);
-    for (std::size_t i = 0; i < schema_.columns; ++i) {
-      const std::string& name = rows.columns()[i];
-      if (i == schema_.target.index) continue;
-      // pandas and R write the row numbers into a column without a name.
-      if (ignored.contains(i) || name.empty()) {
-        unused_.push_back(
-            {name, name.empty() ? "left out: it has no name" : "left out by --ignore"});
-        continue;
-      }
-      const ColumnType type = numeric.contains(i)       ? ColumnType::Numeric
-                              : categorical.contains(i) ? ColumnType::Categorical
-                                                        : ColumnType::Auto;
-      features_.emplace_back(Column{name, i}, type, options_);
-    }
-  }
-
-  // Has no features and no labels yet, but suffices to open further files.
-  const Schema& schema() const { return schema_; }
-
-  void add(const LabeledRows& table, const Input& input, Split split) {
-    const Cell target = cells_.read(table.target_rows(), table.target);
-    if (target.kind == Cell::Kind::Number)
-      (input.is_validation ? validation_totals_ : totals_).add(*table.rows, target.number);
-    target_.add(table.target_rows(), table.target, target, split == Split::Train);
-    const bool is_used = split == Split::Train && target.kind != Cell::Kind::Missing;
-    for (FeatureProfile& feature : features_)
-      is_used ? feature.add(*table.rows, cells_) : feature.add_unused(*table.rows);
-  }
-
-  Status check_totals() const {
-    return totals_.result().and_then([&] { return validation_totals_.result(); });
-  }
-
-  Result<Manifest> decide() const {
-    Manifest manifest{.schema = schema_};
-    const auto target = target_.decide(manifest.schema);
-    if (!target) return fail(target.error());
-    manifest.notes.push_back(*target);
-    const bool is_sorted_by_target = target_.is_sorted();
-    for (const FeatureProfile& feature : features_) {
-      auto [columns, note] = feature.decide(is_sorted_by_target);
-      std::ranges::move(columns, std::back_inserter(manifest.schema.features));
-      manifest.notes.push_back(std::move(note));
-    }
-    if (schema_.has_decimal_comma && !schema_.format.decimal)
-      manifest.notes.push_back(
-          {"all numbers", "have a decimal comma (--set data.decimal=. changes that)"});
-    std::ranges::copy(unused_, std::back_inserter(manifest.notes));
-    if (manifest.schema.features.empty()) return no_feature(std::span(manifest.notes).subspan(1));
-    if (std::cmp_less_equal(manifest.schema.input_shape().size(), kMaxColumns)) return manifest;
-    return fail(Code::Corruption, cat("the columns need more than ", kMaxColumns, " inputs"),
-                "leave some out with --ignore, or lower data.max_categories");
-  }
-
- private:
-  // A target from another file counts as one column after the last.
-  static Column target_column(const LabeledRows& table) {
-    const std::vector<std::string>& names = table.rows->columns();
-    return table.separate_targets ? Column{"target", names.size()}
-                                  : Column{names[table.target], table.target};
-  }
-
-  static tl::unexpected<Error> no_feature(std::span<const ColumnNote> notes) {
-    constexpr std::size_t kMaxNamed = 20;
-    std::string what = "the table has no feature";
-    for (const ColumnNote& note : notes.first(std::min(notes.size(), kMaxNamed)))
-      what += cat(". ", quoted_cell(note.column), " is ", note.text);
-    return fail(Code::Corruption, what, "the model needs a column beside the target");
-  }
-
-  ProfileOptions options_;
-  Schema schema_;
-  CellReader cells_;
-  TargetProfile target_;
-  TotalsRowCheck totals_;
-  TotalsRowCheck validation_totals_;
-  std::vector<FeatureProfile> features_;
-  std::vector<ColumnNote> unused_;
-};
+// A target from another file counts as one column after the last.
+Column target_column(const LabeledRows& table) {
+  const std::vector<std::string>& names = table.rows->columns();
+  return table.separate_targets ? Column{"target", names.size()}
+                                : Column{names[table.target], table.target};
+}
 
 struct FirstPass {
   Manifest manifest;           // It has the schema and its notes.
-  std::uint64_t held_out = 0;  // Number of validation rows.
+  std::uint64_t held_out = 0;  // Number of random validation rows.
 };
 
 Result<FirstPass> profile_table(const Conversion& conversion, std::span<const Input> inputs,
                                 const CsvFormat& format) {
   auto table = open_first(conversion.data, inputs.front(), format);
   if (!table) return fail(table.error());
-  TableProfile profile(conversion.data, *table, format);
+  TableProfile profile(conversion.data, *table->rows, target_column(*table));
   std::uint64_t held_out = 0;
   for (const Input& input : inputs) {
     if (input.is_validation) table = open_with_schema(input, profile.schema(), format);
     if (!table) return fail(table.error());
     const Status read = for_each_row(conversion, input, *table, "scanning", [&](Split split) {
-      profile.add(*table, input, split);
+      profile.add(*table->rows, table->target_rows(), table->target, input, split);
       if (split == Split::Test) ++held_out;
       return Status{};
     });
@@ -262,6 +178,55 @@ Result<FirstPass> count_rows(const Conversion& conversion, const Input& input,
     return Status{};
   });
   return read.map([&] { return pass; });
+}
+
+// ---- a time series ----
+
+// `time` is the index of the feature that orders the rows.
+Result<TimeSplit> find_time_split(const Conversion& conversion, const Input& input,
+                                  const CsvFormat& format, const Schema& schema, std::size_t time) {
+  auto table = open_with_schema(input, schema, format);
+  if (!table) return fail(table.error());
+  const auto features = RowEncoder::bind(schema, *table->rows, input.path());
+  if (!features) return fail(features.error());
+  TimeSplit split(features->position_of(time), schema.features[time].date_part.has_value(),
+                  conversion.partitioning.shuffled ? 1 : input.paths.size());
+  TargetEncoder targets(schema, TargetEncoder::Outliers::Keep);
+  std::uint64_t row = 0;
+  const Status read = for_each_row(conversion, input, *table, "scanning", [&](Split) {
+    return targets.encode(table->target_rows(), table->target).map([&](std::optional<float> label) {
+      if (label) split.add(*table->rows, row);
+      ++row;
+    });
+  });
+  if (!read) return fail(read.error());
+  split.finish(conversion.data.validation, conversion.partitioning.max_validation);
+  return split;
+}
+
+// Gives the input its split, and returns the first pass by that split.
+Result<FirstPass> split_by_time(const Conversion& conversion, Input& input, const CsvFormat& format,
+                                FirstPass random) {
+  std::vector<Column>& features = random.manifest.schema.features;
+  const auto time = std::ranges::find_if(features, &Column::orders_rows);
+  if (time == features.end() || conversion.data.validation == 0) return random;
+  auto split = find_time_split(
+      conversion, input, format_of_pass(conversion, input, format, random.manifest.schema),
+      random.manifest.schema, static_cast<std::size_t>(time - features.begin()));
+  if (!split) return fail(split.error());
+  input.time_split = std::move(*split);
+  if (conversion.schema) return FirstPass{std::move(random.manifest)};
+
+  auto earlier = profile_table(conversion, {&input, 1}, format);
+  const auto is_same_time = [&](const Column& c) {
+    return c.orders_rows && c.index == time->index;
+  };
+  if (earlier && std::ranges::any_of(earlier->manifest.schema.features, is_same_time))
+    return FirstPass{std::move(earlier->manifest)};
+  // The earlier rows alone are no series, for example because they have only one date.
+  time->orders_rows = false;
+  input.time_split.reset();
+  return random;
 }
 
 // ---- the second pass ----
@@ -309,19 +274,19 @@ Status encode_rows(const Conversion& conversion, const Input& input, const CsvFo
 }  // namespace
 
 Result<Manifest> convert_table(const Conversion& conversion) {
-  const auto inputs = inputs_of(conversion);
+  auto inputs = inputs_of(conversion);
   if (!inputs) return fail(inputs.error());
   const auto format = format_of_options(conversion.data);
   if (!format) return fail(format.error());
   auto first = conversion.schema ? count_rows(conversion, inputs->front(), *format)
                                  : profile_table(conversion, *inputs, *format);
+  if (first && inputs->size() == 1)
+    first = split_by_time(conversion, inputs->front(), *format, std::move(*first));
   if (!first) return fail(first.error());
   Manifest& manifest = first->manifest;
   PartWriters writers(conversion, manifest.schema, first->held_out);
   for (const Input& input : *inputs) {
-    // The second pass must read the training file as the first one did.
-    CsvFormat own = *format;
-    if (!conversion.schema && !input.is_validation) own.has_header = manifest.schema.has_header;
+    const CsvFormat own = format_of_pass(conversion, input, *format, manifest.schema);
     if (auto ok = encode_rows(conversion, input, own, manifest, writers); !ok)
       return fail(ok.error());
   }

@@ -24,6 +24,7 @@ const store::StoredFormat<Json>& manifest_format() {
       .oldest = 2,
       .migrations = {
           [](Json&) {},  // 3: a schema may have a version and dates.
+          [](Json&) {},  // 4: a schema may have version 3.
       }};
   return kFormat;
 }
@@ -163,9 +164,8 @@ Baseline baseline_of(const Manifest& manifest) {
   const auto train_rows = static_cast<double>(train.rows);
   const auto rows = static_cast<double>(validation.rows);
   if (manifest.schema.is_regression()) {
-    const double mean = train.target_sum / train_rows;
-    const double squares = validation.target_squares - 2 * mean * validation.target_sum;
-    return {.loss = squares / rows + mean * mean};
+    const double mean = validation.target_sum / rows;
+    return {.loss = std::max(0.0, validation.target_squares / rows - mean * mean)};
   }
   double loss = 0;
   for (std::size_t i = 0; i < train.class_counts.size(); ++i) {

@@ -64,8 +64,9 @@ std::filesystem::path manifest_file(const std::filesystem::path& folder);
 bool is_prepared(const std::filesystem::path& folder);
 Result<Manifest> read_manifest(const std::filesystem::path& folder);
 
-// The validation scores of a model that ignores its inputs. It predicts the training set's mean, or
-// the shares of its classes.
+// The validation scores of a model that ignores its inputs. It predicts the shares of the training
+// set's classes. In a regression it predicts the validation set's mean, as R² requires. The
+// training set's mean would be too easy to beat in a time series with a trend.
 struct Baseline {
   std::optional<double> accuracy = {};
   std::optional<double> loss = {};

@@ -25,9 +25,14 @@ namespace prepare_test {
 
 namespace fs = std::filesystem;
 using ::testing::AllOf;
+using ::testing::Contains;
+using ::testing::Each;
 using ::testing::ElementsAre;
+using ::testing::Ge;
 using ::testing::HasSubstr;
 using ::testing::IsEmpty;
+using ::testing::Not;
+using ::testing::SizeIs;
 using ::testing::StartsWith;
 using Line = std::function<std::string(int row)>;
 
@@ -90,6 +95,16 @@ class Prepare : public ::testing::Test {
     }
     return rows;
   }
+  // Returns the targets of a regression's part, rounded.
+  static std::vector<int> targets(const PreparedData& data, const Part& part) {
+    std::vector<int> values;
+    for (const std::vector<float>& sample : samples(data, part))
+      values.push_back(
+          static_cast<int>(std::lround(data.manifest.schema.target.restored(sample.back()))));
+    return values;
+  }
+  // Returns the date of one of 336 days in 2024.
+  static std::string day(int i) { return cat("2024-", 1 + i / 28, "-", 1 + i % 28); }
   static std::string grey_image(int value) {
     return "P5 2 2 255\n" + std::string(4, static_cast<char>(value));
   }
@@ -145,6 +160,121 @@ TEST_F(Prepare, ARowNumberDoesNotRevealTheTargetOfASortedFile) {
   EXPECT_THAT(fate_from(1, species), StartsWith("left out: a row counter"));
 }
 
+TEST_F(Prepare, ACounterThatExplainsTheTargetStaysAndIsTheTime) {
+  const auto sales = [](int i) { return 10 * i + i * 7 % 50; };
+  const auto with = [&](const char* name, const Line& counter, const Line& target) {
+    return load(table(cat(name, ",z,y"), 200,
+                      [&](int i) { return cat(counter(i), ",", i % 7, ",", target(i)); }));
+  };
+  const Line from_one = [](int i) { return cat(i + 1); };
+  const Line drifting = [&](int i) { return cat(sales(i)); };
+  const PreparedData data = with("day", from_one, drifting);
+  EXPECT_EQ(note(data, "day"), "number");
+  EXPECT_THAT(targets(data, data.manifest.validation), AllOf(SizeIs(20), Each(Ge(1800))));
+  const Line churn = [](int i) { return i * 37 % 100 < (i < 100 ? 10 : 90) ? "left" : "stayed"; };
+  EXPECT_EQ(note(with("day", from_one, churn), "day"), "number");
+
+  const auto is_left_out = HasSubstr("a row counter (--numeric keeps it)");
+  EXPECT_THAT(note(with("OrderId", from_one, drifting), "OrderId"), is_left_out);
+  EXPECT_THAT(note(with("n", from_one, [](int i) { return cat(i * i * i % 1009); }), "n"),
+              is_left_out);
+  EXPECT_THAT(note(with("n", from_one, [](int i) { return cat(i / 50 % 2); }), "n"), is_left_out);
+  const Line shuffled = [](int i) { return cat(i * 37 % 200); };
+  EXPECT_THAT(note(with("n", shuffled, [](int i) { return cat(i * 37 % 200 / 100); }), "n"),
+              is_left_out);
+}
+
+// The target is the number of the day.
+TEST_F(Prepare, ATableInTheOrderOfItsDatesIsValidatedOnItsLatestRows) {
+  const auto by = [&](const std::function<int(int)>& order) {
+    return load(table("x,y", 300, [&](int i) { return cat(day(order(i)), ",", order(i) + 0.25); }));
+  };
+  const auto held_out = [](const PreparedData& data) {
+    return targets(data, data.manifest.validation);
+  };
+  const auto are_from = [](int first) { return AllOf(SizeIs(30), Each(Ge(first))); };
+  EXPECT_THAT(held_out(by([](int i) { return 299 - i; })), are_from(270));
+  EXPECT_THAT(held_out(by([](int i) { return i % 100; })), are_from(90)) << "three shops";
+  EXPECT_THAT(held_out(by([](int i) { return i / 100; })), are_from(2)) << "three days";
+  EXPECT_THAT(held_out(by([](int i) { return i * i * i % 307; })), Not(are_from(200)));
+  EXPECT_FALSE(by([](int i) { return i < 290 ? 0 : 1; }).manifest.schema.features[0].orders_rows);
+
+  const PreparedData data = by([](int i) { return i; });
+  EXPECT_THAT(held_out(data), are_from(270));
+  Schema schema = data.manifest.schema;
+  EXPECT_DOUBLE_EQ(schema.target.mean, 134.75);
+  const double variance =
+      baseline_of(data.manifest).loss.value() * std::pow(schema.target.scale, 2);
+  EXPECT_NEAR(variance, (30 * 30 - 1) / 12.0, 1e-3);
+
+  // A stored schema repeats its split. That of an earlier version names no time.
+  spec_.data.schema = to_json(schema).dump();
+  EXPECT_EQ(prepared().value().manifest.inputs(), data.manifest.inputs());
+  schema.features[0].orders_rows = false;
+  spec_.data.schema = to_json(schema).dump();
+  EXPECT_LT(held_out(prepared().value()).front(), 10);
+}
+
+TEST_F(Prepare, TheLatestRowsAreThoseWithALabel) {
+  const PreparedData data =
+      load(table("x,y", 300, [](int i) { return cat(day(i), ",", i < 200 ? cat(i + 0.25) : ""); }));
+  EXPECT_THAT(targets(data, data.manifest.validation), AllOf(SizeIs(20), Each(Ge(180))));
+}
+
+TEST_F(Prepare, ALongTailIsNotClipped) {
+  EXPECT_EQ(fate([](int i) { return cat(1e6 / std::pow(1 + i * 37 % 200, 1.5)); }), "number");
+}
+
+TEST_F(Prepare, NaIsAClassOnlyAmongNames) {
+  const Line regions = [](int i) { return i == 5 ? "?" : i % 2 == 0 ? "NA" : "EU"; };
+  EXPECT_THAT(labels(100, regions), ElementsAre("EU", "NA"));
+  const Manifest manifest = prepared().value().manifest;
+  EXPECT_EQ(manifest.partitions[0].class_counts[1] + manifest.validation.class_counts[1], 50U);
+  EXPECT_THAT(labels(100, [](int i) { return i % 3 == 0 ? "NA" : cat(i % 2); }),
+              ElementsAre("0", "1"));
+  spec_.data.missing = "NA";
+  EXPECT_THAT(labels(100, [](int i) { return i % 3 == 0 ? "NA"
+                                             : i % 2    ? "a"
+                                                        : "b"; }),
+              ElementsAre("a", "b"));
+}
+
+TEST_F(Prepare, RefusesAFrequentExtremeValueThatColumnsShare) {
+  const auto with = [](const char* value) {
+    return table("a,b,y", 200, [&](int i) {
+      return cat(i % 5 ? cat(30 + i % 13) : value, ",", i % 7, ",",
+                 i % 6 ? cat(20.5 + i % 11) : value);
+    });
+  };
+  EXPECT_THAT(error(with("-200")),
+              AllOf(HasSubstr("-200 is frequent in 'y', 'a'"), HasSubstr("--set data.missing=-200"),
+                    HasSubstr("--set data.clip_outliers=false")));
+  EXPECT_EQ(error(with("0")), "");
+  EXPECT_EQ(error(table("a,b,y", 200,
+                        [](int i) {
+                          return cat(i % 3 * (i % 3 + 1) / 2, ",", i % 7 ? i % 2 : 3, ",", i % 2);
+                        })),
+            "");
+  spec_.data.missing = "-200";
+  EXPECT_THAT(note(load(with("-200")), "y"), HasSubstr("34 rows left out without a label"));
+  EXPECT_THAT(error(with("999")), HasSubstr("--set data.missing=-200,999"));
+  spec_.data.clip_outliers = false;
+  EXPECT_EQ(error(with("999")), "");
+}
+
+TEST_F(Prepare, AFurtherFileFallsBackOnTheConventionsOfTheTrainingFile) {
+  const std::string text =
+      table("d;x;y", 28, [](int i) { return cat(i + 1, "/11/2021;", i, ",5;", i % 2); });
+  spec_.data.validation_path = write("v.csv", "d;x;y\n05/11/2021;4,500;0\n");
+  const PreparedData data = load(text);
+  EXPECT_EQ(samples(data, data.manifest.validation).at(0),
+            samples(data, data.manifest.partitions[0]).at(4));
+  write("v.csv", "d,x,y\n11/13/2021,12.5,0\n");
+  const PreparedData other = prepared().value();
+  EXPECT_EQ(samples(other, other.manifest.validation).at(0),
+            samples(other, other.manifest.partitions[0]).at(12));
+}
+
 TEST_F(Prepare, KeepsEachCategoryThatRepeats) {
   const PreparedData data =
       load(table("x,y", 3000, [](int i) { return cat("shop", i / 10, ",", i % 2); }));
@@ -161,6 +291,36 @@ TEST_F(Prepare, ADateGivesItsTimeItsSeasonAndItsWeekday) {
   EXPECT_NEAR(features[0].restored(row[0]), 1'706'486'400, 1);  // date -ud 2024-01-29 +%s
   EXPECT_EQ(features[3].categories.at(1), "Mon");
   EXPECT_THAT(std::vector(row.begin() + 3, row.end() - 1), ElementsAre(0, 1, 0, 0, 0, 0, 0));
+}
+
+TEST_F(Prepare, OnlyThePartsOfADateThatHaveAnEffectStay) {
+  const auto parts =
+      [&](const std::function<std::string(int weekday, int hour, int noise)>& target) {
+        Rng rng(1);
+        const PreparedData data = load(table("x,z,y", 4000, [&](int i) {
+          const auto number = static_cast<int>(rng.below(28));
+          const auto hour = static_cast<int>(rng.below(24));
+          return cat(day(number), " ", hour, ":00,", i % 7, ",",
+                     target(number % 7, hour, static_cast<int>(rng.below(100))));
+        }));
+        std::vector<std::string_view> names;
+        for (const Column& feature : data.manifest.schema.features) {
+          if (feature.date_part)
+            names.push_back(kDateParts.at(static_cast<std::size_t>(*feature.date_part)));
+        }
+        return names;
+      };
+  const auto unrelated = [](int, int, int noise) { return cat(noise + 0.5); };
+  EXPECT_THAT(parts(unrelated), IsEmpty());
+  EXPECT_THAT(
+      parts([](int, int hour, int noise) { return cat(noise + 0.5 + (hour > 17 ? 20 : 0)); }),
+      ElementsAre("time", "from_midnight", "from_six"));
+  EXPECT_THAT(parts([](int weekday, int, int noise) {
+                return noise < (weekday > 4 ? 60 : 30) ? "a" : "b";
+              }),
+              Contains("weekday"));
+  spec_.data.numeric = "x";
+  EXPECT_THAT(parts(unrelated), SizeIs(kDateParts.size()));
 }
 
 TEST_F(Prepare, AColumnOfDatesMayHaveASpreadsheetsDayNumbers) {
@@ -280,7 +440,8 @@ TEST_F(Prepare, ARandomSplitHasEachRowOnceAndKeepsItsRowsOutOfTheStatistics) {
   }
   EXPECT_EQ(seen.size(), 50U);
   EXPECT_NEAR(squares, 45, 1e-4);
-  EXPECT_NEAR(baseline_of(data.manifest).loss.value(), errors / 5, 1e-5);
+  const double mean = data.manifest.validation.target_sum / 5;
+  EXPECT_NEAR(baseline_of(data.manifest).loss.value(), errors / 5 - mean * mean, 1e-5);
   ++spec_.run.seed;
   EXPECT_NE(load(text).manifest.inputs(), data.manifest.inputs());
 }
@@ -462,10 +623,7 @@ class Partition : public Prepare {
     return partition(spec_, how, out_, on_progress);
   }
   std::vector<int> rows_of(const Manifest& manifest, const Part& part) const {
-    std::vector<int> rows;
-    for (const std::vector<float>& sample : samples({out_, manifest}, part))
-      rows.push_back(static_cast<int>(std::lround(manifest.schema.target.restored(sample.back()))));
-    return rows;
+    return targets({out_, manifest}, part);
   }
   std::string refusal() const {
     const auto set = open_training_set(spec_);
@@ -500,6 +658,18 @@ TEST_F(Partition, ShufflesEachRowIntoOnePartAndLimitsTheValidationSet) {
   fs::remove_all(out_);
   ++spec_.run.seed;
   EXPECT_NE(split(how).value().inputs(), first);
+}
+
+TEST_F(Partition, ATimeSeriesLeavesRowsInEachPartitionAndLimitsItsValidationSet) {
+  const auto month = [&](const char* name, int first, int count) {
+    return write(name,
+                 table("x,y", count, [&](int i) { return cat(day(first + i), ",", first + i); }));
+  };
+  const std::vector<std::string> files{month("a.csv", 0, 280), month("b.csv", 280, 20)};
+  const Manifest shuffled = split({files, 2, 3}).value();
+  EXPECT_THAT(rows_of(shuffled, shuffled.validation), ElementsAre(297, 298, 299));
+  fs::remove_all(out_);
+  EXPECT_THAT(split({files, {}}).value().partition_sizes(), ElementsAre(252, 18));
 }
 
 TEST_F(Partition, KeepsFilesOfOneClassEachUnderOneSchema) {

@@ -136,7 +136,7 @@ bool guess_header(const Cells& rows, const Notation& notation, const CsvHints& h
     bool has_dates = false;
     for (const auto& row : std::span(rows).subspan(1)) {
       if (is_number(row[column])) ++numbers;
-      has_dates = has_dates || (!hints.is_version_1 && notation.date(row[column]));
+      has_dates = has_dates || (hints.version > 1 && notation.date(row[column]));
       is_repeated = is_repeated || row[column] == first[column];
     }
     const std::string& cell = first[column];
@@ -166,7 +166,7 @@ std::size_t count_titles(const Cells& records) {
 // A title needs a header below it. Otherwise it may be a row with empty cells.
 Sample sample_of(const Head& head, char separator, const CsvFormat& given, const CsvHints& hints) {
   const Cells records = records_of(head, separator, kSampleRecords);
-  const bool may_have_title = !hints.is_version_1 && given.has_header != false && separator != ' ';
+  const bool may_have_title = hints.version > 1 && given.has_header != false && separator != ' ';
   if (const std::size_t titles = may_have_title ? count_titles(records) : 0; titles > 0) {
     Sample sample = sample_below(records, titles);
     const Notation notation(sample.rows, separator, given, hints);
@@ -181,7 +181,7 @@ Sample sample_of(const Head& head, char separator, const CsvFormat& given, const
 char guess_separator(const Head& head, const CsvFormat& given, const CsvHints& hints) {
   if (const auto earlier = hints.training.separator) {
     const Sample sample = sample_of(head, *earlier, given, hints);
-    if (hints.is_version_1 || (sample.width() > 1 && sample.is_regular)) return *earlier;
+    if (hints.version == 1 || (sample.width() > 1 && sample.is_regular)) return *earlier;
   }
   char widest = ',';
   std::size_t max_width = 1;
@@ -235,7 +235,7 @@ class CsvReader final : public RowReader {
 
   const std::vector<std::string>& columns() const override { return columns_; }
   bool has_header() const override { return has_header_; }
-  bool has_decimal_comma() const override { return notation_.has_decimal_comma(); }
+  CsvFormat conventions() const override { return notation_.format(); }
 
   // An empty line is a row only in a table of one column.
   Result<bool> next() override {
@@ -301,7 +301,7 @@ Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
   const Sample sample = sample_of(*head, separator, format, hints);
   // In a file that is sorted by date, the first day above 12 may come late.
   const std::size_t more = std::max(kSampleRecords, kNotationCells / (sample.width() + 1));
-  const Notation notation(hints.is_version_1 ? sample.rows : records_of(*head, separator, more),
+  const Notation notation(hints.version == 1 ? sample.rows : records_of(*head, separator, more),
                           separator, format, hints);
   auto reader = std::make_unique<CsvReader>(
       CsvRecords(stream_from(*head, std::move(*text)), std::move(name), separator),

@@ -5,6 +5,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
+#include "paceline/trainers/tabular/decoding.h"
 #include "tests/fuzz/trainers/tabular/rows_fuzz_target.h"
 
 namespace paceline::trainers {
@@ -79,6 +80,8 @@ TEST(Csv, TellsThousandsFromDecimals) {
   EXPECT_EQ(read("x;y\n1,250;a\n", {}, comma), "x~y: #1.25~a");
   EXPECT_EQ(read("x\ty\n1.5\ta\n", {}, comma), "x~y: #1.5~a");
   EXPECT_EQ(read("x,y\n5.200,a\n", {}, comma), "x~y: #5.2~a");
+  EXPECT_THAT(read("x;y\n5.200;a\n", {}, {.training = {.decimal = '.'}}),
+              HasSubstr("data.decimal"));
   EXPECT_THAT(read("x,y\n\"5,200\",a\n", {}, {.had_decimal_comma = true}),
               HasSubstr("data.decimal"));
   EXPECT_EQ(read("x,y\n\"1,234\",1\n", {.decimal = ','}), "x~y: #1.234~#1");
@@ -89,7 +92,7 @@ TEST(Csv, ReadsTypesetNumbers) {
             "x~y: #23626.7~#-1 / #1234~#-8.5 / 12 34~(a)");
   EXPECT_EQ(read("x,y\n\"($1,234.5)\",1'234.5\n"), "x~y: #-1234.5~#1234.5");
   EXPECT_EQ(read("x,y,z\n13.5-,-1-,(1)-\n"), "x~y~z: #-13.5~-1-~(1)-");
-  EXPECT_EQ(read("x,y\n(5),1\n", {}, {.names = {"x"}, .is_version_1 = true}), "x~y: (5)~#1");
+  EXPECT_EQ(read("x,y\n(5),1\n", {}, {.names = {"x"}, .version = 1}), "x~y: (5)~#1");
 }
 
 TEST(Csv, SkipsWhatStandsAboveTheHeaderButNoRow) {
@@ -103,7 +106,12 @@ TEST(Csv, SkipsWhatStandsAboveTheHeaderButNoRow) {
 TEST(Csv, DecodesTheEncodingThatItIsGiven) {
   EXPECT_EQ(read("x,y\n1,\x80\xE9\n", {.encoding = "windows-1252"}), "x~y: #1~\u20AC\u00E9");
   EXPECT_EQ(read({"\xFF\xFEx\0\n\0\x16\x04", 8}, {.encoding = "UTF-16"}), "x: \u0416");
-  EXPECT_THAT(read("x\n", {.encoding = "klingon"}), HasSubstr("unknown encoding 'klingon'"));
+  EXPECT_EQ(read("x\n\xE0\xE1", {.encoding = "windows-1255"}), "x: \u05D0\u05D1");
+  EXPECT_EQ(decode_text("pho", "windows-1258", "name"), "pho");
+  EXPECT_EQ(read("x\n\xE9\n", {.encoding = "latin-1"}), "x: \u00E9");
+  EXPECT_EQ(read("\xEF\xBB\xBFx\n1\n", {.encoding = "utf-8-sig"}), "x: #1");
+  for (const char* name : {"klingon", "-", ""})
+    EXPECT_THAT(read("x\n", {.encoding = name}), HasSubstr(cat("unknown encoding '", name, "'")));
 }
 
 TEST(Csv, TellsTheDayFromTheMonth) {
@@ -115,6 +123,13 @@ TEST(Csv, TellsTheDayFromTheMonth) {
               AllOf(HasSubstr("t.csv:3: the date '01/02/1970'"), HasSubstr("data.date_order")));
 }
 
+TEST(Csv, TellsTheCenturyAndKeepsTheDatesOfAStoredModel) {
+  EXPECT_EQ(read("x\n15/03/55\n15/03/29\n"), read("x\n1955-03-15\n2029-03-15\n"));
+  EXPECT_THAT(read("x\n15/03/45\n"), HasSubstr("t.csv:2: the century of the date '15/03/45'"));
+  EXPECT_EQ(read("x\n15/03/45\n\"1/1/70 0:00:00,5\"\n", {}, {.version = 2}),
+            "x: @27467 / 1/1/70 0:00:00,5");
+}
+
 TEST(Dates, AllSpellingsOfAMomentAgree) {
   constexpr double kDay = 1'709'164'800;  // date -ud 2024-02-29 +%s
   const auto parse = [](const char* text) { return parse_date(text, DateOrder::DayFirst); };
@@ -122,7 +137,8 @@ TEST(Dates, AllSpellingsOfAMomentAgree) {
                            "29-Feb-24", "February 29, 2024", "2024-02-29 12:00 AM"})
     EXPECT_EQ(parse(text), kDay) << text;
   for (const char* text :
-       {"2024-02-29T14:30:00Z", "29.02.2024 2:30 PM", "2024-02-29 14:30:00.0+02:00"})
+       {"2024-02-29T14:30:00Z", "29.02.2024 2:30 PM", "2024-02-29 14:30:00.0+02:00",
+        "2024-02-29 14:30:00,000", "Feb 29, 2024, 2:30\u202FPM"})
     EXPECT_EQ(parse(text), kDay + 14.5 * 3600) << text;
   for (const char* text :
        {"2023-02-29", "1.2.10", "2024-02-29 x", "2024.02", "10.1.12.3", "1 2 2024"})

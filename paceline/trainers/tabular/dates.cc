@@ -49,18 +49,24 @@ std::optional<DateField> take_date_field(std::string_view& text) {
   return std::nullopt;
 }
 
-std::optional<double> seconds_of_date(DateField year, DateField month, DateField day) {
-  constexpr unsigned kFirstOf1900s = 69;  // As in POSIX.
+struct DateFields {
+  DateField year;
+  DateField month;
+  DateField day;
+};
+
+std::optional<double> seconds_of_date(DateFields fields, int first_year) {
+  const auto [year, month, day] = fields;
   if (year.digits < 2 || month.digits > 2 || day.digits == 0 || day.digits > 2) return std::nullopt;
-  if (year.digits == 2) year.value += year.value < kFirstOf1900s ? 2000 : 1900;
-  const std::chrono::year_month_day date{std::chrono::year(static_cast<int>(year.value)),
-                                         std::chrono::month(month.value),
-                                         std::chrono::day(day.value)};
+  auto number = static_cast<int>(year.value);
+  if (year.digits == 2) number += 1900 + number < first_year ? 2000 : 1900;
+  const auto date =
+      std::chrono::year(number) / std::chrono::month(month.value) / std::chrono::day(day.value);
   if (!date.ok()) return std::nullopt;
   return static_cast<double>(std::chrono::sys_days(date).time_since_epoch().count()) * kDaySeconds;
 }
 
-std::optional<double> take_date(std::string_view& text, DateOrder order) {
+std::optional<DateFields> take_date(std::string_view& text, DateOrder order) {
   constexpr std::string_view kMarks = "-/., ";
   constexpr DateField kFirstDay{1, 1};
   const auto first = take_date_field(text);
@@ -68,23 +74,22 @@ std::optional<double> take_date(std::string_view& text, DateOrder order) {
   const auto second = take_date_field(text);
   if (!first || !second || mark.empty()) return std::nullopt;
   if (text.empty()) {
-    if (first->digits == 0 && second->digits == 4)
-      return seconds_of_date(*second, *first, kFirstDay);
-    const bool is_iso_month = first->digits == 4 && mark == "-" && second->digits == 2;
-    return is_iso_month ? seconds_of_date(*first, *second, kFirstDay) : std::nullopt;
+    if (first->digits == 0 && second->digits == 4) return DateFields{*second, *first, kFirstDay};
+    if (first->digits != 4 || mark != "-" || second->digits != 2) return std::nullopt;
+    return DateFields{*first, *second, kFirstDay};
   }
   const std::string_view second_mark = take_any(text, kMarks);
   const auto third = take_date_field(text);
   if (!third) return std::nullopt;
-  if (first->digits == 0) return seconds_of_date(*third, *first, *second);
+  if (first->digits == 0) return DateFields{*third, *first, *second};
   if (second->digits > 0 && (mark != second_mark || mark.find_first_of("-/.") != 0))
     return std::nullopt;
-  if (first->digits == 4) return seconds_of_date(*first, *second, *third);
-  if (second->digits == 0) return seconds_of_date(*third, *second, *first);
+  if (first->digits == 4) return DateFields{*first, *second, *third};
+  if (second->digits == 0) return DateFields{*third, *second, *first};
   // "1.2.10" is a version.
   if (third->digits == 2 && mark != "/" && first->digits + second->digits < 4) return std::nullopt;
-  return order == DateOrder::DayFirst ? seconds_of_date(*third, *second, *first)
-                                      : seconds_of_date(*third, *first, *second);
+  return order == DateOrder::DayFirst ? DateFields{*third, *second, *first}
+                                      : DateFields{*third, *first, *second};
 }
 
 std::optional<double> parse_time_of_day(std::string_view text) {
@@ -94,7 +99,7 @@ std::optional<double> parse_time_of_day(std::string_view text) {
   if (!minute || *minute > 59) return std::nullopt;
   const auto second = take_prefix(text, ":") ? parse_double(take_any(text, "0123456789.")) : 0.0;
   if (!second || *second >= 61) return std::nullopt;
-  take_any(text, " ");
+  take_any(text, " \u00A0\u202F");
   if (take_prefix(text, "am")) hour = *hour % 12;
   if (take_prefix(text, "pm")) hour = *hour % 12 + 12;
   take_any(text, " ");
@@ -115,14 +120,16 @@ std::optional<DateOrder> date_order_named(std::string_view name) {
   return std::nullopt;
 }
 
-std::optional<double> parse_date(std::string_view text, DateOrder order) {
+std::optional<double> parse_date(std::string_view text, DateOrder order, int first_year) {
   constexpr std::size_t kMinBytes = 6;
   constexpr std::size_t kMaxBytes = 48;
   if (text.size() < kMinBytes || text.size() > kMaxBytes) return std::nullopt;
   std::string lower(text);
   for (char& c : lower) c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
+  if (const std::size_t at = lower.find(',', lower.find(':')); at != lower.npos) lower[at] = '.';
   std::string_view rest = lower;
-  const auto day = take_date(rest, order);
+  const auto fields = take_date(rest, order);
+  const auto day = fields ? seconds_of_date(*fields, first_year) : std::nullopt;
   if (!day || rest.empty()) return day;
   const auto time = take_any(rest, "t, ").empty() ? std::nullopt : parse_time_of_day(rest);
   return time ? std::optional(*day + *time) : std::nullopt;

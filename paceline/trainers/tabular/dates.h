@@ -16,9 +16,9 @@ std::string_view name_of(DateOrder order);
 std::optional<DateOrder> date_order_named(std::string_view name);
 
 // Reads "2024-01-31", "31.01.2024", "1/31/24", "31 Jan 2024", "January 31, 2024" and "2024-01". A
-// time such as "T14:30:05.5Z" or " 2:30 PM" may follow. `order` matters only if the day and the
-// month are numbers before the year.
-std::optional<double> parse_date(std::string_view text, DateOrder order);
+// time such as "T14:30:05,5Z" or " 2:30 PM" may follow. `order` matters only if the day and the
+// month are numbers before the year. A year of two digits is in the century from `first_year`.
+std::optional<double> parse_date(std::string_view text, DateOrder order, int first_year = 1950);
 
 // Reads the number that a spreadsheet saves for a date without a format, such as 45320. Numbers
 // outside the years 1927 to 2119 are more likely markers.

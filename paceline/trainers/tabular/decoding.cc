@@ -15,12 +15,16 @@ namespace {
 
 using Converter = std::shared_ptr<void>;
 
+// Python's names of encodings have further marks, such as latin-1, euc_kr and utf-8-sig.
 Result<Converter> open_converter(const std::string& encoding) {
-  iconv_t handle = iconv_open("UTF-8", encoding.c_str());
-  // An empty name would mean the encoding of the locale, which differs between machines.
-  const bool is_open = reinterpret_cast<std::intptr_t>(handle) != -1;
-  Converter converter = is_open ? Converter(handle, iconv_close) : nullptr;
-  if (converter && !encoding.empty()) return converter;
+  std::string bare = encoding.substr(0, encoding.find("-sig"));
+  std::erase_if(bare, [](char c) { return c == '-' || c == '_'; });
+  for (const std::string& name : {encoding, bare}) {
+    // An empty name would mean the encoding of the locale, which differs between machines.
+    if (name.empty()) break;
+    iconv_t handle = iconv_open("UTF-8", name.c_str());
+    if (reinterpret_cast<std::intptr_t>(handle) != -1) return Converter(handle, iconv_close);
+  }
   return invalid(cat("unknown encoding ", quoted_cell(encoding)),
                  "use a name that `iconv -l` lists, such as windows-1252", "data.encoding");
 }
@@ -34,19 +38,21 @@ std::size_t find_beyond_unicode(std::string_view text) {
 }
 
 // Moves all whole characters from `raw` to `text`. Returns false at an invalid one.
-bool convert_text(const Converter& converter, std::string& raw, std::string& text) {
+bool convert_text(const Converter& converter, std::string& raw, std::string& text, bool is_last) {
   constexpr std::size_t kMaxGrowth = 12;  // One byte of TSCII gives up to four characters.
-  text.resize(kMaxGrowth * raw.size());
+  text.resize(kMaxGrowth * (raw.size() + 1));
   char* from = raw.data();
   char* to = text.data();
   std::size_t unread = raw.size();
   std::size_t room = text.size();
   const bool is_valid =
       iconv(converter.get(), &from, &unread, &to, &room) != SIZE_MAX || errno == EINVAL;
+  // windows-1255 and windows-1258 hold a letter back, because an accent may follow.
+  if (is_last) iconv(converter.get(), nullptr, nullptr, &to, &room);
   raw.erase(0, raw.size() - unread);
   const std::size_t written = text.size() - room;
   text.resize(find_beyond_unicode({text.data(), written}));
-  return is_valid && text.size() == written;
+  return is_valid && text.size() == written && (!is_last || raw.empty());
 }
 
 tl::unexpected<Error> wrong_encoding(const std::string& encoding, std::string place) {
@@ -82,9 +88,9 @@ class Decoder {
     raw_.resize(kept + *count);
     is_at_end_ = *count == 0;
     delivered_ = 0;
-    const bool is_valid = convert_text(converter_, raw_, text_);
+    const bool is_valid = convert_text(converter_, raw_, text_, is_at_end_);
     line_ += std::ranges::count(text_, '\n');
-    if (is_valid && (!is_at_end_ || raw_.empty())) return {};
+    if (is_valid) return {};
     return wrong_encoding(encoding_, cat(name_, ":", line_));
   }
 
@@ -115,7 +121,7 @@ Result<std::string> decode_text(std::string_view text, const std::string& encodi
   if (!converter) return fail(converter.error());
   std::string raw(text);
   std::string decoded;
-  if (convert_text(*converter, raw, decoded) && raw.empty()) return decoded;
+  if (convert_text(*converter, raw, decoded, true)) return decoded;
   return wrong_encoding(encoding, name);
 }
 

@@ -53,7 +53,7 @@ CsvHints csv_hints(const Schema& schema) {
           .has_header = schema.has_header,
           .training = schema.format,
           .had_decimal_comma = schema.has_decimal_comma,
-          .is_version_1 = schema.version == 1};
+          .version = schema.version};
 }
 
 Result<std::vector<std::size_t>> find_columns(const RowReader& rows,
@@ -178,7 +178,9 @@ TargetEncoder::TargetEncoder(const Schema& schema, Outliers outliers)
 
 Result<std::optional<float>> TargetEncoder::encode(const RowReader& rows, std::size_t position) {
   if (auto ok = rows.check_number(position); !ok) return fail(ok.error());
-  const Cell cell = cells_.read(rows, position);
+  Cell cell = cells_.read(rows, position);
+  if (cell.kind == Cell::Kind::Missing && classes_.contains(rows.text(position)))
+    cell.kind = Cell::Kind::Text;
   if (cell.kind == Cell::Kind::Missing) {
     missing_.add(rows, position);
     return std::nullopt;

@@ -44,6 +44,7 @@ class RowEncoder {
   // category. It is NaN for a missing number and for an unknown category. An ambiguous cell is an
   // error.
   Status encode(const RowReader& rows, std::span<float> codes);
+  std::size_t position_of(std::size_t feature) const { return features_[feature].position; }
   bool uses(std::size_t position) const;  // Whether that column of the file is a feature.
   // Describes the cells so far that the model does not get as they are.
   std::vector<ColumnNote> notes() const;

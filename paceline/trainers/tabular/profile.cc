@@ -10,9 +10,6 @@
 namespace paceline::trainers {
 namespace {
 
-// For normally distributed values, these bounds are at 10 standard deviations.
-constexpr OutlierRule kFeatureOutliers{.share = 0.95, .reach = 5};
-
 constexpr std::size_t kMaxSample = 1U << 14U;
 
 std::size_t sample_size(const ProfileOptions& options) {
@@ -40,8 +37,7 @@ bool are_mistakes(std::uint64_t texts, std::uint64_t numbers) {
 // ---- numbers ----
 
 void NumberProfile::add(double number) {
-  has_risen_ = has_risen_ || (count_ > 0 && number > last_);
-  has_fallen_ = has_fallen_ || (count_ > 0 && number < last_);
+  if (count_ > 0 && number != last_) ++(number > last_ ? rises_ : falls_);
   last_ = number;
   has_only_integers_ = has_only_integers_ && number == std::trunc(number);
   min_ = count_ == 0 ? number : std::min(min_, number);
@@ -54,13 +50,15 @@ void NumberProfile::add(double number) {
   }
 }
 
-bool NumberProfile::are_distinct() const {
-  std::vector<double> sorted = sample_;
-  std::ranges::sort(sorted);
-  return std::ranges::adjacent_find(sorted) == sorted.end();
+double NumberProfile::disorder() const {
+  return std::min(rises_, falls_) / std::max(rises_ + falls_, 1.0);
 }
 
-void NumberProfile::measure(Column& column, const OutlierRule* rule) const {
+// A long tail has no wide gap, and may explain the target. So only a value beyond a gap is an
+// outlier: its distance from the median is more than `kReach` times that of the next usual value.
+void NumberProfile::measure(Column& column, bool clips) const {
+  constexpr double kUsualShare = 0.95;
+  constexpr double kReach = 5;
   // A rare value of a sparse column must not become a huge input.
   constexpr double kMaxRangeInScales = 20;
   // Values that equal the median do not count, so a sparse column keeps its other values.
@@ -69,13 +67,16 @@ void NumberProfile::measure(Column& column, const OutlierRule* rule) const {
   for (const double number : sample_) {
     if (number != median) distances.push_back(std::abs(number - median));
   }
-  if (rule != nullptr && !distances.empty()) {
+  if (clips && !distances.empty()) {
     const std::set<double> distinct(distances.begin(), distances.end());
-    const double distance =
-        rule->reach * std::min(quantile(distances, rule->share),
-                               quantile({distinct.begin(), distinct.end()}, rule->share));
-    column.low = std::min(median, std::max(column.low, median - distance));
-    column.high = std::max(median, std::min(column.high, median + distance));
+    // Repeats do not count, so a marker such as -9999 is an outlier however often it occurs.
+    double reach = kReach * std::min(quantile(distances, kUsualShare),
+                                     quantile({distinct.begin(), distinct.end()}, kUsualShare));
+    for (const double distance : distinct) {
+      if (distance <= reach) reach = std::max(reach, kReach * distance);
+    }
+    column.low = std::min(median, std::max(column.low, median - reach));
+    column.high = std::max(median, std::min(column.high, median + reach));
   }
 
   // Outliers stay out of the statistics. The median is never one.
@@ -88,7 +89,7 @@ void NumberProfile::measure(Column& column, const OutlierRule* rule) const {
   double squares = 0;
   for (const double number : usual) squares += (number - column.mean) * (number - column.mean);
   const auto [min, max] = std::ranges::minmax(usual);
-  const double range = distances.empty() || rule == nullptr ? max_ - min_ : max - min;
+  const double range = distances.empty() || !clips ? max_ - min_ : max - min;
   column.scale = std::max(std::sqrt(squares / size), range / kMaxRangeInScales);
   if (column.scale < 1e-100) column.scale = 1;
 }
@@ -101,7 +102,7 @@ void DateProfile::add(double date) {
   weekdays_.insert(weekday_category(part_of_date(date, DatePart::Weekday)));
 }
 
-std::vector<Column> DateProfile::features(const Column& column, const OutlierRule* rule) const {
+std::vector<Column> DateProfile::features(const Column& column, bool clips) const {
   std::vector<Column> features;
   for (std::size_t i = 0; i < parts_.size(); ++i) {
     const bool is_time = static_cast<DatePart>(i) == DatePart::Time;
@@ -112,7 +113,7 @@ std::vector<Column> DateProfile::features(const Column& column, const OutlierRul
     if (feature.date_part == DatePart::Weekday) {
       feature.categories.assign(weekdays_.begin(), weekdays_.end());
     } else {
-      parts_[i].measure(feature, is_time ? rule : nullptr);
+      parts_[i].measure(feature, is_time && clips);
     }
   }
   return features;
@@ -150,66 +151,27 @@ void FeatureProfile::add(const RowReader& rows, const CellReader& cells) {
     if (const auto date = rows.date(column_.index)) dates_.add(*date);
   } else {
     numbers_.add(cell.number);
-    if (few_numbers_) count_number(rows, cell);
+    if (few_numbers_.is_complete()) few_numbers_.add(category_of(rows, column_.index, cell));
   }
 }
 
-void FeatureProfile::add_unused(const RowReader& rows) {
-  const std::optional<double> number = rows.number(column_.index);
-  if (number && std::isfinite(*number)) unused_numbers_.add(*number);
-}
-
-// Row numbers are distinct integers that fill half of their range, also after rows were shuffled or
-// deleted. Random integers from such a narrow range would repeat themselves. If they do not begin
-// at 0 or 1, they may be a quantity, and are left out only where they would reveal the target.
-bool FeatureProfile::numbers_the_rows(bool is_sorted_by_target) const {
-  constexpr std::uint64_t kMinSorted = 20;
-  constexpr std::uint64_t kMinShuffled = 50;
-  constexpr double kFirstYear = 1500;
-  constexpr double kLastYear = 2200;
-  const std::uint64_t count = numbers_.count() + unused_numbers_.count();
-  const double first = unused_numbers_.count() == 0
-                           ? numbers_.min()
-                           : std::min(numbers_.min(), unused_numbers_.min());
-  if (count < (numbers_.is_sorted() ? kMinSorted : kMinShuffled) || !numbers_.has_only_integers() ||
-      numbers_.max() - first > 2 * static_cast<double>(count) || !numbers_.are_distinct())
-    return false;
-  if (first == 0 || first == 1) return true;
-  const bool are_years = first >= kFirstYear && numbers_.max() <= kLastYear;
-  return is_sorted_by_target && numbers_.is_sorted() && !are_years;
-}
-
-void FeatureProfile::count_number(const RowReader& rows, const Cell& cell) {
-  constexpr std::size_t kMaxFewNumbers = 20;
-  const auto found = std::ranges::find(*few_numbers_, cell.number, &FrequentNumber::number);
-  if (found != few_numbers_->end()) {
-    ++found->count;
-  } else if (few_numbers_->size() < kMaxFewNumbers) {
-    few_numbers_->push_back({cell.number, category_of(rows, column_.index, cell), 1});
-  } else {
-    few_numbers_.reset();
-  }
-}
-
-FeatureProfile::Decision FeatureProfile::decide(bool is_sorted_by_target) const {
+FeatureProfile::Decision FeatureProfile::decide() const {
   constexpr std::size_t kMaxPlaceholders = 3;  // Texts such as "unknown" and "-".
   const std::uint64_t numbers = numbers_.count();
   if (numbers + texts_.count == 0) return left_out("empty");
-  if (type_ != ColumnType::Categorical && 2 * dates_.count() > numbers + texts_.count)
+  if (type_ != ColumnType::Categorical && 2 * times().count() > numbers + texts_.count)
     return as_dates();
   if (type_ == ColumnType::Numeric)
     return numbers > 0 ? as_numeric()
                        : left_out(cat("no number, only texts such as ", texts_.example));
   if (type_ == ColumnType::Categorical) return as_categorical();
 
+  const bool has_many_numbers = !few_numbers_.is_complete();
   const bool has_placeholders =
-      !few_numbers_ && values_.is_complete() && values_.counts().size() <= kMaxPlaceholders;
-  if (texts_.count == 0 || are_mistakes(texts_.count, numbers) || has_placeholders) {
-    if (numbers_the_rows(is_sorted_by_target))
-      return left_out("a row counter (--numeric keeps it)");
+      has_many_numbers && values_.is_complete() && values_.counts().size() <= kMaxPlaceholders;
+  if (texts_.count == 0 || are_mistakes(texts_.count, numbers) || has_placeholders)
     return as_numeric();
-  }
-  if (!few_numbers_ && numbers > texts_.count) {
+  if (has_many_numbers && numbers > texts_.count) {
     return left_out(cat("numbers mixed with texts such as ", texts_.example,
                         " (--numeric or --categorical keeps it)"));
   }
@@ -221,14 +183,14 @@ FeatureProfile::Decision FeatureProfile::as_numeric() const {
   column.marks_missing = missing_ + texts_.count > 0;
   if (type_ == ColumnType::Auto && numbers_.is_constant() && !column.marks_missing)
     return left_out("constant");
-  numbers_.measure(column, options_.clips_outliers ? &kFeatureOutliers : nullptr);
+  numbers_.measure(column, options_.clips_outliers);
   return {{column}, {column.name, "number"}};
 }
 
 FeatureProfile::Decision FeatureProfile::as_dates() const {
   Column column = column_;
-  column.marks_missing = missing_ + numbers_.count() + texts_.count > dates_.count();
-  auto features = dates_.features(column, options_.clips_outliers ? &kFeatureOutliers : nullptr);
+  column.marks_missing = missing_ + numbers_.count() + texts_.count > times().count();
+  auto features = dates_.features(column, options_.clips_outliers);
   if (features.empty()) return left_out("constant");
   return {std::move(features), {column.name, "date"}};
 }
@@ -238,8 +200,9 @@ FeatureProfile::Decision FeatureProfile::as_categorical() const {
   const std::uint64_t cells = numbers_.count() + texts_.count;
   const std::uint64_t min_count = type_ == ColumnType::Categorical ? 1 : cells < 100 ? 2 : 3;
   ValueCounts values = values_;
-  for (const auto& number : few_numbers_.value_or(std::vector<FrequentNumber>{}))
-    values.add(number.category, number.count);
+  if (few_numbers_.is_complete()) {
+    for (const auto& [number, count] : few_numbers_.counts()) values.add(number, count);
+  }
   std::vector<std::pair<std::uint64_t, std::string>> frequent;
   for (const auto& [value, count] : values.counts()) {
     if (count >= min_count) frequent.emplace_back(count, value);
@@ -281,19 +244,9 @@ TargetProfile::TargetProfile(Column column, ColumnType type)
 void TargetProfile::add(const RowReader& rows, std::size_t position, const Cell& cell,
                         bool is_training) {
   if (cell.kind == Cell::Kind::Missing) return;
-  if (labels_.is_complete()) {
-    std::string label = category_of(rows, position, cell);
-    if (is_training && std::exchange(last_label_, label) != label) ++label_runs_;
-    labels_.add(std::move(label));
-  }
+  if (labels_.is_complete()) labels_.add(category_of(rows, position, cell));
   if (!is_training) return;
   cell.kind == Cell::Kind::Number ? numbers_.add(cell.number) : texts_.add(rows, position);
-}
-
-bool TargetProfile::is_sorted() const {
-  if (texts_.count == 0 && numbers_.is_sorted()) return true;
-  const bool has_classes = type_ != ColumnType::Numeric && (!is_numeric() || has_class_numbers());
-  return has_classes && label_runs_ <= labels_.counts().size();
 }
 
 // A numeric target may have a few texts. Their rows count as rows without a label. But among a few
@@ -345,7 +298,7 @@ Result<ColumnNote> TargetProfile::decide(Schema& schema) const {
   if (type_ == ColumnType::Numeric || (is_guess && !has_class_numbers())) {
     if (numbers_.count() == 0) return unusable(cat("has only texts, such as ", texts_.example));
     if (numbers_.is_constant()) return unusable("has the same value in all training rows");
-    numbers_.measure(schema.target, nullptr);
+    numbers_.measure(schema.target, false);
     constexpr std::size_t kMaxLikelyClasses = 1000;
     const bool may_be_classes = is_guess && numbers_.has_only_integers() && labels_.is_complete() &&
                                 labels_.counts().size() <= kMaxLikelyClasses;

@@ -2,7 +2,6 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <optional>
 #include <set>
 #include <string>
 #include <unordered_map>
@@ -15,16 +14,8 @@
 #include "paceline/trainers/tabular/schema.h"
 
 // A profile sees each cell of a column once, in bounded memory, and then decides what the column
-// is. All guesses about columns are here. They use only exact arithmetic and square roots, so all
-// machines derive the same schema from a file.
+// is. It uses only exact arithmetic and square roots, so all machines derive the same schema.
 namespace paceline::trainers {
-
-// A value is an outlier if it is `reach` times as far from the median as `share` of the others are.
-// Repeats do not count, so a marker such as -9999 is an outlier however often it occurs.
-struct OutlierRule {
-  double share = 1;
-  double reach = 1;
-};
 
 // Keeps a uniform sample of a column's numbers (Vitter 1985, algorithm R).
 class NumberProfile {
@@ -38,10 +29,11 @@ class NumberProfile {
   bool has_only_integers() const { return has_only_integers_; }
   double min() const { return min_; }
   double max() const { return max_; }
-  bool is_sorted() const { return !has_risen_ || !has_fallen_; }
-  bool are_distinct() const;  // As far as the sample shows.
-  // Sets the column's mean and scale, and with a rule also its bounds. It needs one number or more.
-  void measure(Column& column, const OutlierRule* rule) const;
+  const std::vector<double>& sample() const { return sample_; }
+  // Returns the share of the changes between neighbours that go against the prevailing direction.
+  double disorder() const;
+  // Sets the column's mean and scale, and if it `clips` also its bounds. It needs a number.
+  void measure(Column& column, bool clips) const;
 
  private:
   std::size_t max_sample_;
@@ -52,8 +44,8 @@ class NumberProfile {
   double max_ = 0;
   bool has_only_integers_ = true;
   double last_ = 0;
-  bool has_risen_ = false;
-  bool has_fallen_ = false;
+  double rises_ = 0;
+  double falls_ = 0;
 };
 
 // Turns a column's dates into features.
@@ -64,9 +56,9 @@ class DateProfile {
 
   void add(double date);
 
-  std::uint64_t count() const { return parts_.front().count(); }
+  const NumberProfile& times() const { return parts_.front(); }
   // Returns a feature for each part that varies. The first one is DatePart::Time.
-  std::vector<Column> features(const Column& column, const OutlierRule* rule) const;
+  std::vector<Column> features(const Column& column, bool clips) const;
 
  private:
   std::vector<NumberProfile> parts_;  // In the order of DatePart.
@@ -103,28 +95,22 @@ class FeatureProfile {
 
   // The current row must be a training row.
   void add(const RowReader& rows, const CellReader& cells);
-  // Takes any other row. It only helps to recognize row numbers, which would have gaps without it.
-  void add_unused(const RowReader& rows);
 
   struct Decision {
     std::vector<Column> features;  // Empty if the column is left out.
     ColumnNote note;
   };
-  Decision decide(bool is_sorted_by_target) const;
+  Decision decide() const;
+  Decision left_out(std::string reason) const;
+
+  ColumnType type() const { return type_; }
+  const NumberProfile& numbers() const { return numbers_; }
+  const NumberProfile& times() const { return dates_.times(); }
 
  private:
-  struct FrequentNumber {
-    double number;
-    std::string category;
-    std::uint64_t count;
-  };
-
-  void count_number(const RowReader& rows, const Cell& cell);
-  bool numbers_the_rows(bool is_sorted_by_target) const;
   Decision as_numeric() const;
   Decision as_dates() const;
   Decision as_categorical() const;
-  Decision left_out(std::string reason) const;
 
   Column column_;
   ColumnType type_;
@@ -132,11 +118,10 @@ class FeatureProfile {
   std::uint64_t missing_ = 0;
   CellCount texts_;
   NumberProfile numbers_;
-  NumberProfile unused_numbers_{0};
   DateProfile dates_;   // The texts that are dates.
   ValueCounts values_;  // The texts, and also the numbers of a categorical column.
   // The distinct numbers while they are few, as in a column with 2, 3, 4 and "more".
-  std::optional<std::vector<FrequentNumber>> few_numbers_{std::in_place};
+  ValueCounts few_numbers_{20};
 };
 
 class TargetProfile {
@@ -148,8 +133,8 @@ class TargetProfile {
   void add(const RowReader& rows, std::size_t position, const Cell& cell, bool is_training);
   // Sets the schema's target and labels.
   Result<ColumnNote> decide(Schema& schema) const;
-  // Returns whether the training rows are in the order of their targets, or grouped by class.
-  bool is_sorted() const;
+  const NumberProfile& numbers() const { return numbers_; }
+  bool has_names() const { return texts_.count >= numbers_.count(); }
 
  private:
   bool is_numeric() const;
@@ -160,8 +145,6 @@ class TargetProfile {
   NumberProfile numbers_;
   CellCount texts_;
   ValueCounts labels_;
-  std::string last_label_;
-  std::uint64_t label_runs_ = 0;  // Stretches of training rows with the same label.
 };
 
 }  // namespace paceline::trainers

@@ -15,6 +15,17 @@
 namespace paceline::trainers {
 
 inline constexpr std::size_t kMaxColumns = 1U << 16U;
+inline constexpr std::size_t kSchemaVersion = 3;
+
+// The reader guesses each unset member from the file's first lines.
+struct CsvFormat {
+  std::optional<bool> has_header = {};
+  std::optional<char> separator = {};  // A space stands for any run of spaces and tabs.
+  std::optional<char> decimal = {};    // A point or a comma.
+  std::optional<DateOrder> date_order = {};
+  std::string encoding = "UTF-8";
+  bool operator==(const CsvFormat&) const = default;
+};
 
 // Reads a table row by row, so that its memory does not grow with the file. Bad content gives
 // Code::Corruption, with the file and the place in Error::where.
@@ -25,7 +36,7 @@ class RowReader {
   // Distinct names in UTF-8. Without a header, the columns are called "0", "1" and so on.
   virtual const std::vector<std::string>& columns() const = 0;
   virtual bool has_header() const = 0;
-  virtual bool has_decimal_comma() const { return false; }
+  virtual CsvFormat conventions() const { return {}; }  // What a further file may fall back on.
   // Advances to the next row. Returns false at the end of the file.
   virtual Result<bool> next() = 0;
   // Share of the file that has been read, from 0 to 1.
@@ -42,24 +53,14 @@ class RowReader {
   virtual std::string place() const = 0;  // "table.csv:12" or "table.npy[11]"
 };
 
-// The reader guesses each unset member from the file's first lines.
-struct CsvFormat {
-  std::optional<bool> has_header = {};
-  std::optional<char> separator = {};  // A space stands for any run of spaces and tabs.
-  std::optional<char> decimal = {};    // A point or a comma.
-  std::optional<DateOrder> date_order = {};
-  std::string encoding = "UTF-8";
-  bool operator==(const CsvFormat&) const = default;
-};
-
 // What the caller knows, for a file that could be read in two ways.
 struct CsvHints {
   std::vector<std::string> names = {};  // A first line with one of these texts is a header.
   bool has_header = true;               // The guess if nothing in the file decides.
   // The remaining members describe the training file, for a further file.
-  CsvFormat training = {};  // As far as the user has set it.
+  CsvFormat training = {};
   bool had_decimal_comma = false;
-  bool is_version_1 = false;  // See Schema::version.
+  std::size_t version = kSchemaVersion;  // See Schema::version.
 };
 
 struct ByteStream {

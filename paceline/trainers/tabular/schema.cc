@@ -27,6 +27,7 @@ Json column_json(const Column& column) {
   json["low"] = column.low;
   json["high"] = column.high;
   json["marks_missing"] = column.marks_missing;
+  if (column.orders_rows) json["orders_rows"] = true;
   return json;
 }
 
@@ -51,6 +52,7 @@ Column column_of(const Json& json) {
   column.low = json.at("low");
   column.high = json.at("high");
   column.marks_missing = json.at("marks_missing");
+  column.orders_rows = json.value("orders_rows", false);
   return column;
 }
 

@@ -16,7 +16,6 @@
 namespace paceline::trainers {
 
 inline constexpr std::size_t kMaxClasses = 10'000;
-inline constexpr std::size_t kSchemaVersion = 2;
 
 // A column is numeric or categorical. All statistics are those of the training rows.
 struct Column {
@@ -35,6 +34,7 @@ struct Column {
 
   // A column of dates gives several features in a row, which have the same name and index.
   std::optional<DatePart> date_part = {};
+  bool orders_rows = false;  // The table is a time series, and this feature is its time.
 
   bool is_categorical() const { return !categories.empty(); }
   std::size_t inputs() const {
@@ -69,11 +69,11 @@ struct Schema {
   std::size_t columns = 0;
   bool has_header = false;
   bool has_decimal_comma = false;
-  CsvFormat format;                  // As far as the user has set it.
+  CsvFormat format;                  // Before version 3, only what the user has set.
   std::vector<std::string> missing;  // Texts that mark a missing value.
 
-  // The model of a schema without a version needs its cells as Paceline 0.1.0 read them: no title,
-  // no typeset numbers, and the training file's decimal mark where a file shows none.
+  // A model needs its cells as its version has read them. Version 1 knows no title and no typeset
+  // numbers. Version 2 reads "68" as 2068, and knows fewer forms of the time of day.
   std::size_t version = kSchemaVersion;
 
   bool is_regression() const { return labels.empty(); }

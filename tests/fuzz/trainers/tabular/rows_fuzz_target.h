@@ -50,8 +50,7 @@ inline std::optional<Schema> fuzzed_schema(RowReader& rows) {
     for (FeatureProfile& feature : features) feature.add(rows, cells);
   });
   for (const FeatureProfile& feature : features) {
-    for (const Column& column : feature.decide(target.is_sorted()).features)
-      schema.features.push_back(column);
+    for (const Column& column : feature.decide().features) schema.features.push_back(column);
   }
   if (!target.decide(schema) || schema.features.empty()) return std::nullopt;
   return schema;
