@@ -74,6 +74,7 @@ class Agent::Impl {
   const core::Clock& clock() const { return clock_; }
   Consensus& consensus() { return consensus_; }
   const MinorityWatch& minority() const { return minority_; }
+  std::vector<ScriptFailure> script_failures();
 
  private:
   // State that exists only while this host is the leader. Each term gets a new one.
@@ -366,6 +367,16 @@ bool Agent::Impl::plan() {
   return true;
 }
 
+std::vector<ScriptFailure> Agent::Impl::script_failures() {
+  std::vector<ScriptFailure> all = workers_.script_failures();
+  for (const Host& host : shown_.hosts) {
+    const HostReport* const report = lead_ ? lead_->planner.reports().of(host.id) : nullptr;
+    if (report == nullptr || host.id == parts_.self) continue;
+    all.insert(all.end(), report->script_failures.begin(), report->script_failures.end());
+  }
+  return all;
+}
+
 // ---- the public side ----
 
 Agent::Agent(Options options, HostId self, ClusterMap map, Time now)
@@ -384,6 +395,7 @@ std::optional<HostId> Agent::leader(Time now) const {
 }
 bool Agent::has_majority() const { return !impl_->minority().is_alone(); }
 const std::optional<Outage>& Agent::outage() const { return impl_->minority().outage(); }
+std::vector<ScriptFailure> Agent::script_failures() const { return impl_->script_failures(); }
 
 Error refusal_during(const Outage& outage) {
   return {Code::Unavailable, outage.cause,

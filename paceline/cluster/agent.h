@@ -70,6 +70,8 @@ class Agent {
   // False while this host hears no leader, or leads without a lease.
   bool has_majority() const;
   const std::optional<Outage>& outage() const;  // Set if that has lasted for `lost_after`.
+  // Those of this host. A leader also knows those that the other hosts have reported.
+  std::vector<ScriptFailure> script_failures() const;
 
  private:
   class Impl;

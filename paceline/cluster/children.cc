@@ -21,10 +21,18 @@ struct Notes {
   }
   void operator()(const core::Stop& stop) const { child.stop = stop; }
   void operator()(const WorkerRefused& refused) const { child.refusal = refused; }
-  void operator()(const ReachedLoop&) const { child.has_reached_loop = true; }
+  void operator()(const ReachedLoop&) const {
+    child.has_reached_loop = true;
+    child.exception.reset();  // It came from an earlier program of the script's command.
+  }
   void operator()(const HoldsPartitions&) const { child.holds_partitions = true; }
   void operator()(const ScriptRefused&) const { child.is_script_refused = true; }
   void operator()(const ScriptEnded& ended) const { child.script_end = ended.exit_code; }
+  void operator()(const ScriptRaised& raised) const { child.exception = raised; }
+  void operator()(const ScriptFinished&) const { child.has_finished = true; }
+  void operator()(const LoopCounted& counted) const {
+    child.count = counted.is_right ? LoopCount::Right : LoopCount::Wrong;
+  }
   void operator()(const ActsAsMain&) const { child.acts_as_main = child.is_main; }
   void operator()(const OutOfMemory& lack) const {
     child.out_of_memory = std::max(child.out_of_memory.value_or(0), lack.samples);

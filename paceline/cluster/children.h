@@ -30,6 +30,9 @@ struct Child {
   bool has_reached_loop = false;
   bool holds_partitions = false;
   bool is_script_refused = false;
+  bool has_finished = false;
+  LoopCount count = LoopCount::Unknown;
+  std::optional<ScriptRaised> exception = {};
   std::optional<ExitCode> script_end = {};
   std::optional<WorkerRefused> refusal = {};
   std::optional<std::uint64_t> out_of_memory = {};

@@ -167,39 +167,6 @@ void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
   reports.forget_all_but(map);
 }
 
-bool is_main_worker_lost(const ClusterMap& map, const Reports& reports) {
-  const NodeId main = worker_node({map.main_worker});
-  const std::optional<HostId> host = map.host_of(main);
-  const WorkerReport* const report = host ? reports.of_worker(*host, main) : nullptr;
-  return !host || (report != nullptr && report->state == WorkerReport::State::Gone);
-}
-
-void choose_main_worker(ClusterMap& map, const Reports& reports) {
-  const auto is_usable = [&](const Host& host, std::uint32_t rank) {
-    const WorkerReport* const report = reports.of_worker(host.id, worker_node({rank}));
-    return host.presence == Presence::Active &&
-           (report == nullptr || report->state != WorkerReport::State::Gone);
-  };
-  const auto choose_on = [&](const Host& host) {
-    // A new leader does not know yet whether the scripts of other hosts have ended.
-    if (host.id != map.leader && reports.of(host.id) == nullptr) return false;
-    for (std::uint32_t local = 0; local < host.offer.workers; ++local) {
-      if (!is_usable(host, host.first_worker + local)) continue;
-      map.main_worker = host.first_worker + local;
-      return true;
-    }
-    return false;
-  };
-  const std::optional<HostId> present = map.host_of(worker_node({map.main_worker}));
-  if (present && is_usable(*map.find(*present), map.main_worker)) return;
-  if (choose_on(*map.find(map.leader))) return;
-  const Host* const successor = successor_of(map, map.leader);  // The leader may be on its way out.
-  if (successor != nullptr && choose_on(*successor)) return;
-  for (const Host& host : map.hosts) {
-    if (choose_on(host)) return;
-  }
-}
-
 bool can_take_over(const Host& host) {
   return host.votes && host.presence == Presence::Active && !host.is_unfit &&
          !host.offer.address.empty();

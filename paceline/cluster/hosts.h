@@ -22,12 +22,6 @@ void change_token(ClusterMap& map, const Options& options);
 // Sets the presence of each host from its reports, and erases those that are gone for good.
 void judge_hosts(ClusterMap& map, Reports& reports, const Options& options);
 
-// Returns true if the main worker's host is absent, or if its process has ended for good.
-bool is_main_worker_lost(const ClusterMap& map, const Reports& reports);
-
-// Gives the main worker's task to another worker if it is lost for good.
-void choose_main_worker(ClusterMap& map, const Reports& reports);
-
 // Returns true if the host could lead the run and hold its shards.
 bool can_take_over(const Host& host);
 // Returns another host that can take over, or null.

@@ -54,6 +54,23 @@ struct ScriptRefused {};
 struct ScriptEnded {
   ExitCode exit_code = ExitCode::Ok;
 };
+// A script ends with an exception.
+struct ScriptRaised {
+  enum class Kind : std::uint8_t {
+    AtStart,  // The script has not joined the run yet.
+    Refusal,  // Paceline refuses something that the script has done in the run.
+    Other,    // The cause may be the machine's memory or device, or a part of a batch.
+  };
+  Kind kind = Kind::Other;
+  std::string why = {};  // "train.py:20: ValueError: ..."
+};
+// A script has reached its end by itself. Neither the run nor a signal has cut it short.
+struct ScriptFinished {};
+// A loop that may count says this after its first step, and again if it misses or repeats an
+// iteration. With a wrong count, a script never takes the place of the main one.
+struct LoopCounted {
+  bool is_right = true;
+};
 // A script that has become the main one goes on from its training loop in that role. Without this
 // event, it may have passed `if paceline.is_main(): save()` as an ordinary worker.
 struct ActsAsMain {};
@@ -62,9 +79,10 @@ struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
-using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, core::Stop,
-                           WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed,
-                           ReachedLoop, ScriptRefused, HoldsPartitions>;
+using Event =
+    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, core::Stop, WorkerRefused,
+                 ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed, ReachedLoop, ScriptRefused,
+                 HoldsPartitions, ScriptRaised, ScriptFinished, LoopCounted>;
 
 // ---- what people and new hosts ask ----
 
@@ -164,6 +182,7 @@ struct Spawn {
   bool is_main = false;               // See ClusterMap::main_worker.
   CoordinatorStart coordinator = {};  // Only for a coordinator.
   std::uint64_t generation = 0;       // See ClusterMap::generation.
+  bool is_late = false;               // The run has trained before this worker starts.
 };
 struct Kill {
   ChildId child = 0;

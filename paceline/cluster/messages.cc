@@ -31,6 +31,10 @@ std::string_view validate(WorkerReport::State state) {
   return protocol::require(state <= WorkerReport::State::Gone, "an unknown state of a worker");
 }
 
+std::string_view validate(LoopCount count) {
+  return protocol::require(count <= LoopCount::Wrong, "an unknown count of a loop");
+}
+
 std::string_view validate(const Host& host) {
   const bool fits = host.offer.workers <= kMaxWorkersOfHost &&
                     protocol::is_within(host.first_worker, host.offer.workers, kMaxWorkers);

@@ -31,7 +31,19 @@ struct DeviceFailed {
   bool operator==(const DeviceFailed&) const = default;
 };
 
-// A host reports a worker, or the evaluator, once a process of it has ended.
+// A script other than the main one has ended with an exception, or the run has refused it.
+struct ScriptFailure {
+  NodeId node;
+  std::string why;
+  bool is_own_fault = false;  // The script is at fault, and not its machine.
+  bool operator==(const ScriptFailure&) const = default;
+};
+
+// Says whether a loop that may count has run each iteration of the run (ADR 36). It stays Unknown
+// for all other loops.
+enum class LoopCount : std::uint8_t { Unknown, Right, Wrong };
+
+// A host reports a worker, or the evaluator, once it has news of it.
 struct WorkerReport {
   enum class State : std::uint8_t { Runs, Returns, Gone };
   NodeId node;
@@ -40,6 +52,8 @@ struct WorkerReport {
   Death last = {};
   std::optional<std::uint64_t> out_of_memory = {};  // As in ProcessDied.
   std::optional<DeviceFailed> device_failure = {};  // That of the last process.
+  LoopCount count = LoopCount::Unknown;
+  bool has_finished = false;  // The present or last process has said ScriptFinished.
   bool operator==(const WorkerReport&) const = default;
 };
 
@@ -65,11 +79,13 @@ struct HostReport {
   bool is_unfit = false;                // See Host::is_unfit.
   core::SavedProgress checkpoint = {};  // The checkpoints that it has got since it joined.
   bool is_disk_full = false;            // As in Host.
+  std::vector<ScriptFailure> script_failures = {};
   bool operator==(const HostReport&) const = default;
 };
 
 using Message = std::variant<RequestVote, Vote, Append, Accepted, Resign, Seek, Latest, HostReport>;
 
+inline constexpr std::size_t kMaxScriptFailures = 16;  // of one host
 inline constexpr std::size_t kMaxMessageBytes = 1U << 20U;
 
 std::string encode(const Message& message);

@@ -9,6 +9,7 @@
 #include "paceline/cluster/device_failures.h"
 #include "paceline/cluster/eviction.h"
 #include "paceline/cluster/hosts.h"
+#include "paceline/cluster/main_worker.h"
 #include "paceline/cluster/placement.h"
 #include "paceline/cluster/workers.h"
 
@@ -67,7 +68,7 @@ void Planner::plan(ClusterMap& map) {
   plan_stop(map);
   judge_hosts(map, reports_, parts_.options);
   finish_removals(map);
-  if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
+  if (parts_.options.is_script && !map.stopping) map.stopping = choose_main_worker(map, reports_);
   if (map.engine == core::Engine::ParameterServer) plan_shards(map);
   if (map.engine == core::Engine::Lockstep) map.shards = place_aggregators(map);
   if (checkpoints_.advance(map, stats())) next_coordinator(map, true, parts_.turn.now);
@@ -110,14 +111,8 @@ void Planner::learn(ClusterMap& map) const {
 }
 
 void Planner::plan_stop(ClusterMap& map) {
-  const std::optional<HostId> main = map.host_of(worker_node({map.main_worker}));
-  const HostReport* report = main && parts_.options.is_script ? reports_.of(*main) : nullptr;
-  // The script of an evicted host may have got the signal too, and exited before its last step.
-  if (report != nullptr && report->script_end && !report->is_leaving && !report->stop) {
-    // Ctrl+C in a script stops the run only on the owner's host.
-    const RunEnd& end = *report->script_end;
-    if (main == kFirstHost || !is_stop_request(end.exit_code)) request_stop(map, end);
-  }
+  if (const auto end = parts_.options.is_script ? find_script_end(map, reports_) : std::nullopt)
+    request_stop(map, *end);
   if (const auto end = find_script_fault(map, reports_)) request_stop(map, *end);
   if (const auto end = find_stop_signal(map, reports_, parts_.options)) request_stop(map, *end);
   if (!map.is_cut_short()) return;
@@ -181,6 +176,13 @@ void Planner::plan_move(ClusterMap& map) {
   if (!shards_.wants_new_generation(map) || !turn.has_come(asks_to_move_)) return;
   if (map.stage == Stage::New) return follow_plan(map, true);
   if (stats() == nullptr || !stats()->training) return;
+  // New servers need a worker, and the last one may be finishing its script. A checkpoint protects
+  // the model meanwhile.
+  if (parts_.options.is_script && is_main_script_leaving(map, reports_)) {
+    if (std::exchange(saved_for_, map.main_worker) != map.main_worker)
+      parts_.children.tell(kCoordinator, core::SaveNow{});
+    return;
+  }
   // A coordinator ignores the request while it cannot make a checkpoint.
   parts_.children.tell(kCoordinator, core::StopRequested{.exit_code = ExitCode::Ok, .stays = true});
   asks_to_move_ = turn.now + parts_.options.election_timeout;
@@ -223,6 +225,9 @@ void Planner::watch_coordinator(ClusterMap& map) {
                   .death = death_of(*child->ended),
                   .has_given_up = child->stop && successor == core::Successor::None};
   if (!child->has_ended_well() && !lost_server_ && recover(map, loss, needs_generation)) return;
+  const bool awaits_script = options.is_script && !map.stopping && child->has_ended_well() &&
+                             is_main_script_leaving(map, reports_);
+  if (awaits_script) return;
   // A coordinator whose workers are all gone ends well if it has the result of the training.
   const bool misses_script =
       options.is_script && !map.stopping && is_main_worker_lost(map, reports_);

@@ -26,7 +26,7 @@ namespace paceline::cluster {
 // Invariants:
 //   (1) all that the next leader must know is in the map or in the hosts' reports;
 //   (2) if nothing new happens, planning again changes nothing;
-//   (3) no loss on another host ends the run.
+//   (3) no loss on another host ends the run, except that of a main script without a successor.
 class Planner {
  public:
   // With `begins_the_run`, the map's coordinator has never been started.
@@ -74,6 +74,7 @@ class Planner {
   std::optional<Loss> lost_server_;  // A loss that the run cannot survive.
   std::string token_;                // The token that expires at `token_expires_at_`.
   Time token_expires_at_{};          // In real time: a freeze must not extend the lifetime.
+  std::optional<std::uint32_t> saved_for_;  // The leaving main worker that delays the move.
   std::optional<Termination> termination_;
 };
 

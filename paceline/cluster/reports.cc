@@ -32,13 +32,18 @@ HostReport own_part(const ClusterMap& map, const Host& host, const HostReport& s
                     .is_disk_full = said.is_disk_full};
   make_sound(report.script_end);
   make_sound(report.stop);
+  const auto has_worker = [&](NodeId node) {
+    return node.role == Role::Worker && node.index >= host.first_worker &&
+           node.index - host.first_worker < host.offer.workers;
+  };
+  for (const ScriptFailure& failure : said.script_failures) {
+    if (!has_worker(failure.node) || report.script_failures.size() == kMaxScriptFailures) continue;
+    shorten(report.script_failures.emplace_back(failure).why);
+  }
   std::set<NodeId> seen;
   for (const WorkerReport& worker : said.workers) {
     const NodeId node = worker.node;
-    const bool is_own = node == kEvaluator
-                            ? host.id == map.leader
-                            : node.role == Role::Worker && node.index >= host.first_worker &&
-                                  node.index - host.first_worker < host.offer.workers;
+    const bool is_own = node == kEvaluator ? host.id == map.leader : has_worker(node);
     if (!is_own || !seen.insert(node).second) continue;
     report.workers.push_back(worker);
     shorten(report.workers.back().last.cause);

@@ -16,8 +16,21 @@ bool has_left(const Child& child) { return child.ended->exit_code == to_int(Exit
 bool must_start_anew(const Child& child) { return child.refusal && !child.refusal->is_for_good; }
 
 RunEnd end_of_healthy_script(const Child& child) {
-  return child.acts_as_main ? RunEnd{ExitCode::Ok, "the script has ended"}
+  const bool has_done_main_work = child.acts_as_main && child.count != LoopCount::Wrong;
+  return has_done_main_work ? RunEnd{ExitCode::Ok, "the script has ended"}
                             : end_without_main_script();
+}
+
+std::string with_exception(std::string text, const Child& child) {
+  if (child.exception) text += cat(": ", child.exception->why);
+  return text.substr(0, kMaxReportText);
+}
+
+// The next process has not run the iterations of the dead one. Its count is still right if the run
+// goes back to its first step. That is likely after a lack of memory, so the script must tell.
+LoopCount count_after(const Child& dead, LoopCount count) {
+  if (must_start_anew(dead) || dead.out_of_memory.value_or(0) > 0) return LoopCount::Unknown;
+  return count == LoopCount::Unknown ? count : LoopCount::Wrong;
 }
 
 // The coordinator learns the model's size from the first script that reaches its loop.
@@ -46,8 +59,11 @@ void Workers::match(const ClusterMap& map, bool leads, bool may_start) {
   may_start = may_start && !map.stopping;
   for (std::uint32_t local = 0; local < host->offer.workers; ++local) {
     const std::uint32_t rank = host->first_worker + local;
-    keep(map, {.node = worker_node({rank}), .local = local, .is_main = rank == map.main_worker},
-         may_start);
+    const Spawn spawn{.node = worker_node({rank}),
+                      .local = local,
+                      .is_main = rank == map.main_worker,
+                      .is_late = map.stage != Stage::New};
+    keep(map, spawn, may_start);
   }
   if (leads && parts_.options.evaluates) return keep(map, {.node = kEvaluator}, may_start);
   parts_.children.dismiss(kEvaluator);
@@ -61,6 +77,7 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
   Slot& slot = slots_.try_emplace(node, first_life).first->second;
   if (Child* const child = parts_.children.find(node)) {
     listen(slot, *child);
+    note_failure(map, slot, *child);
     if (child->ended) {
       on_exit(map, slot, *child, may_start);
       parts_.children.dismiss(node);
@@ -71,8 +88,11 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
   }
   if (slot.report.state != ProcessState::Returns || !may_start) return;
   if (!parts_.turn.has_come(slot.due) || !parts_.children.is_free(node)) return;
+  // The leader first chooses a successor, or stops the run.
+  if (spawn.is_main && slot.report.count == LoopCount::Wrong) return;
   if (!has_turn(map, spawn)) return;
   slot.report.state = ProcessState::Runs;
+  slot.report.has_finished = false;
   parts_.children.spawn(spawn);
 }
 
@@ -121,12 +141,46 @@ void Workers::listen(Slot& slot, const Child& child) {
   if (child.stop && child.stop->run_exit_code) {
     heard_end_ = {*child.stop->run_exit_code, child.stop->why};
   }
+  if (child.count != LoopCount::Unknown) slot.report.count = child.count;
+  slot.report.has_finished = child.has_finished;
   if (must_start_anew(child)) return;
   slot.is_refused |= child.refusal.has_value();
-  if (!is_main_script(child) || !child.script_end || child.out_of_memory || child.refusal) return;
-  const bool is_ok = child.script_end == ExitCode::Ok;
-  script_end_ = {node, is_ok ? end_of_healthy_script(child)
-                             : RunEnd{*child.script_end, "the script has failed"}};
+  // A worker that has left the run cannot say ScriptEnded any more.
+  const bool has_ended = child.script_end || (child.has_finished && child.stop);
+  if (!is_main_script(child) || !has_ended || child.out_of_memory || child.refusal) return;
+  const ExitCode code = child.script_end.value_or(ExitCode::Ok);
+  script_end_ = {node, code == ExitCode::Ok
+                           ? end_of_healthy_script(child)
+                           : RunEnd{code, with_exception("the script has failed", child)}};
+}
+
+// Beside the main script, a script has the same files and packages. So it is at fault itself if its
+// first process cannot start. A script that has joined the run agrees with the main one on any
+// host. Another exception stops the run only if the main script raises it too.
+void Workers::note_failure(const ClusterMap& map, const Slot& slot, const Child& child) {
+  using Kind = ScriptRaised::Kind;
+  const bool is_refused = child.refusal && child.refusal->is_for_good && map.stage == Stage::New;
+  if (!parts_.options.is_script || child.is_main || !(child.exception || is_refused)) return;
+  // A shell script may go on after one of its programs has failed.
+  const bool is_at_start = !is_refused && child.exception->kind == Kind::AtStart;
+  if (is_at_start && (!child.ended || child.has_ended_well())) return;
+  ScriptFailure failure{slot.report.node, is_refused ? child.refusal->why : child.exception->why};
+  failure.why = failure.why.substr(0, kMaxReportText);
+  const auto is_same = [&](const ScriptFailure& known) {
+    return known.node == failure.node && (known.is_own_fault || known.why == failure.why);
+  };
+  if (std::ranges::any_of(script_failures_, is_same)) return;
+  if (is_refused || is_at_start) {
+    failure.is_own_fault =
+        slot.report.deaths == 0 && map.host_of(worker_node({map.main_worker})) == parts_.self;
+  } else {
+    failure.is_own_fault = child.exception->kind == Kind::Refusal && !child.refusal;
+  }
+  if (script_failures_.size() < kMaxScriptFailures) {
+    script_failures_.push_back(std::move(failure));
+  } else if (failure.is_own_fault) {
+    script_failures_.back() = std::move(failure);
+  }
 }
 
 // Decides what follows from the end of a process.
@@ -144,18 +198,19 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
 
   const bool has_outlived_run = child.holds_partitions && !may_start && !has_left(child);
   if (has_outlived_run && child.ended->signal == 0 && !child.has_ended_well()) {
-    holder_failure_ = cat("the script of ", to_string(slot.report.node),
-                          " has failed with exit code ", child.ended->exit_code);
+    holder_failure_ = with_exception(cat("the script of ", to_string(slot.report.node),
+                                         " has failed with exit code ", child.ended->exit_code),
+                                     child);
   }
 
   ++slot.report.deaths;
+  slot.report.count = count_after(child, slot.report.count);
   slot.report.last = death_of(*child.ended);
-  // Leaving on request is not a failure, and the run has said why it refuses a worker.
-  const bool is_refused = child.refusal || child.is_script_refused;
-  if (has_left(child) || is_refused) slot.report.last.exit_code = 0;
+  // Leaving on request is not a failure, and the coordinator has said why it refuses a worker.
+  if (has_left(child) || child.refusal) slot.report.last.exit_code = 0;
   slot.report.out_of_memory = child.out_of_memory;
   slot.report.device_failure = child.device_failure;
-  if (child.has_ended_well() || is_refused || !may_start) return;
+  if (child.has_ended_well() || child.refusal || child.is_script_refused || !may_start) return;
   const std::string name = to_string(slot.report.node);
   const char* const outlook = due                    ? "; restarting it"
                               : child.device_failure ? "; it stays out of the run"
@@ -180,8 +235,9 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
     end = end_of_healthy_script(child);
   } else if (slot.report.state == ProcessState::Gone && child.ended->signal == 0 &&
              !has_left(child) && !child.device_failure) {
-    end.why = cat("the script has failed with exit code ", child.ended->exit_code);
-    if (child.script_end == ExitCode::Ok) late_failure_ = end.why;
+    end.why =
+        with_exception(cat("the script has failed with exit code ", child.ended->exit_code), child);
+    if (child.script_end == ExitCode::Ok || child.has_finished) late_failure_ = end.why;
   } else {
     return false;
   }
@@ -215,10 +271,12 @@ std::optional<Time> Workers::restart_time(Slot& slot, const Child& child) const 
 
 void Workers::add_to(HostReport& report) const {
   for (const auto& [node, slot] : slots_) {
-    if (slot.report.deaths > 0 || slot.report.state == ProcessState::Gone) {
-      report.workers.push_back(slot.report);
-    }
+    const WorkerReport& own = slot.report;
+    const bool has_news = own.deaths > 0 || own.state == ProcessState::Gone ||
+                          own.count != LoopCount::Unknown || own.has_finished;
+    if (has_news) report.workers.push_back(own);
   }
+  report.script_failures = script_failures_;
   if (script_end_) report.script_end = script_end_->end;
 }
 
@@ -226,6 +284,7 @@ void Workers::start_anew() {
   for (auto& [node, slot] : slots_) {
     parts_.children.dismiss(node);
     if (!slot.is_refused) slot.report.state = ProcessState::Returns;
+    slot.report.count = LoopCount::Unknown;
   }
   script_end_.reset();
   late_failure_.reset();

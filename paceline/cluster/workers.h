@@ -41,6 +41,8 @@ class Workers {
   const std::optional<std::string>& late_failure() const { return late_failure_; }
   // Another script on partitioned data has failed after the training.
   const std::optional<std::string>& holder_failure() const { return holder_failure_; }
+  // The first failures of the other scripts.
+  const std::vector<ScriptFailure>& script_failures() const { return script_failures_; }
   // A coordinator has told a worker that the run is over.
   const std::optional<RunEnd>& heard_end() const { return heard_end_; }
 
@@ -62,6 +64,7 @@ class Workers {
   bool has_turn(const ClusterMap& map, const Spawn& spawn);
   void advise_main_first(const ClusterMap& map, const Child& child);
   void listen(Slot& slot, const Child& child);
+  void note_failure(const ClusterMap& map, const Slot& slot, const Child& child);
   void on_exit(const ClusterMap& map, Slot& slot, const Child& child, bool may_start);
   bool ends_the_run(const ClusterMap& map, const Slot& slot, const Child& child);
   std::optional<Time> restart_time(Slot& slot, const Child& child) const;
@@ -74,6 +77,7 @@ class Workers {
   std::optional<ScriptEnd> script_end_;
   std::optional<std::string> late_failure_;
   std::optional<std::string> holder_failure_;
+  std::vector<ScriptFailure> script_failures_;
   std::optional<RunEnd> heard_end_;
   bool has_reached_loop_ = false;  // A script on this host has.
   bool has_said_waiting_ = false;

@@ -52,6 +52,8 @@ void ExitReport::note(const cluster::Event& event) {
     out_of_memory_ = out_of_memory_.value_or(memory->samples);
     has_thrown_ = true;
   }
+  if (const auto* raised = std::get_if<cluster::ScriptRaised>(&event)) exception_ = raised->why;
+  if (std::holds_alternative<cluster::ReachedLoop>(event)) exception_.clear();
   if (const auto* ended = std::get_if<cluster::ScriptEnded>(&event)) {
     has_script_ended_ = true;
     has_thrown_ |= ended->exit_code != ExitCode::Ok;
@@ -82,6 +84,7 @@ std::string ExitReport::cause(os::Ending how, const std::string& log) const {
   } else if (out_of_memory_) {
     return cat("it ran out of memory with ", *out_of_memory_, " samples at once");
   }
+  if (!says_why && !exception_.empty()) return cat(text, "; ", exception_);
   const std::string last_line = says_why || how.signal == SIGKILL ? "" : last_log_line(log);
   return last_line.empty() ? text : cat(text, "; the last line of its log: ", last_line);
 }

@@ -32,6 +32,7 @@ class ExitReport {
  private:
   std::optional<core::Stop> stop_;
   std::optional<std::uint64_t> out_of_memory_;
+  std::string exception_;  // See cluster::ScriptRaised::why.
   bool has_script_ended_ = false;
   bool has_thrown_ = false;  // The script raised an exception after it had joined the run.
 };

@@ -28,6 +28,7 @@
 #include "paceline/runtime/refusals.h"
 #include "paceline/runtime/request_handler.h"
 #include "paceline/runtime/run_process.h"
+#include "paceline/runtime/script_failures.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -96,7 +97,8 @@ class Host {
     return lease == Time::max() || lease == Time::min() ? lease : lease + slept_;
   }
   Port& port() const { return *membership_.admission.port; }
-  void notice(const std::string& text, core::Topic topic = {}) const {
+  void notice(const std::string& text, core::Topic topic = {}) {
+    script_failures_.note_shown(text);
     if (options_.on_notice) options_.on_notice(text, topic);
   }
   void detail(NodeId node, const std::string& text) const {
@@ -143,6 +145,7 @@ class Host {
   void await_watchers(std::chrono::steady_clock::time_point ended);
   void end_children();
   void report_kills();
+  void collect_late_failures();
   HostResult result();
 
   const HostOptions& options_;
@@ -155,6 +158,7 @@ class Host {
   View view_;  // With the committed map.
   Progress progress_;
   Refusals refusals_;
+  ScriptFailures script_failures_;
   std::map<std::uint64_t, RequestHandler::OnReply> asked_;
   std::uint64_t requests_ = 0;
   std::string listed_;                 // Content of processes.json.
@@ -239,6 +243,7 @@ HostResult Host::run() {
   const auto ended = std::chrono::steady_clock::now();
   show_exit();
   end_children();
+  collect_late_failures();
   await_watchers(ended);
   return result();
 }
@@ -299,7 +304,7 @@ void Host::take(Children::News news) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // The coordinator's own host has shown its warnings already.
-    if (!told->is_relayed || !is_current)
+    if ((!told->is_relayed || !is_current) && !refusals_.are_quoted_in(told->text))
       notice(view_.with_machine(told->text, told->topic), told->topic);
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
@@ -585,6 +590,8 @@ void Host::carry_out(const cluster::FetchCheckpoint& fetch) {
 // A coordinator's last frame does not say whether the run has succeeded. A host that leaves a run
 // which goes on knows no exit.
 void Host::show_exit() {
+  for (const cluster::ScriptFailure& failure : agent_.script_failures())
+    script_failures_.add(failure.node, failure.why);
   const cluster::ClusterMap& map = agent_.latest_map();
   const std::optional<cluster::RunEnd>& end = map.ended;
   if (!exit_->has_led && !end) return;
@@ -594,8 +601,21 @@ void Host::show_exit() {
   view_.exit = knows_more ? exit_->exit_code : end->exit_code;
   view_.misses_script_end = options_.config.is_script() && view_.exit == ExitCode::Ok &&
                             map.host_of(worker_node({map.main_worker})) != view_.self;
+  view_.failure = exit_->error ? exit_->error->what : script_failures_.last();
   handler_.see(view_);
   if (!progress_.frame.status.is_null()) show(progress_.frame);
+}
+
+// The other scripts may have raised an exception while the agent's last children ended.
+void Host::collect_late_failures() {
+  const std::string known = script_failures_.last();
+  for (const Children::News& news : children_.collect()) {
+    const auto* const said = std::get_if<cluster::Event>(std::get_if<Event>(&news.what));
+    const auto* const raised = std::get_if<cluster::ScriptRaised>(said);
+    if (raised != nullptr && news.node != worker_node({view_.map->main_worker}))
+      script_failures_.add(news.node, raised->why);
+  }
+  if (script_failures_.last() != known) show_exit();
 }
 
 // `paceline watch` asks once a second, and only this port can tell it how the run has ended.
@@ -699,7 +719,7 @@ HostResult Host::result() {
                     .is_script_cut_short = exit_->is_script_cut_short,
                     .remote_model = exit_->remote_model,
                     .is_cut_off = exit_->is_cut_off};
-  if (const auto why = result.error ? refusals_.take_reason_of_main() : std::nullopt) {
+  if (const auto why = result.error ? refusals_.take_reason_of(result.error->what) : std::nullopt) {
     result.error = {result.error->code, *why};
   } else if (result.error && result.error->fix.empty()) {
     const std::string logs = (folder.path / "logs").string();
@@ -712,7 +732,12 @@ HostResult Host::result() {
       result.error->fix = cat("the logs are in ", logs);
     }
   }
+  if (result.error) script_failures_.note_shown(result.error->what);
   result.refusals = refusals_.take_all();
+  for (const std::string& line : result.refusals) script_failures_.note_shown(line);
+  for (std::string& line : script_failures_.unseen_lines(view_))
+    result.refusals.push_back(std::move(line));
+  script_failures_.add_to(result.stats);
   result.remote_best = cluster::best_model_elsewhere(agent_.map(), view_.self);
   if (found.is_result_deleted && !result.error) {
     result.error = {Code::Refused, "the saved model was deleted"};

@@ -73,11 +73,11 @@ struct HostResult {
   monitoring::Json status = {};         // Status of the last frame.
   // This host led at the end, or is the first one and has not left. It writes the summary.
   bool has_led = false;
-  bool has_finished = false;                              // See cluster::Exit.
-  bool is_script_cut_short = false;                       // The same.
-  std::string remote_model = {};                          // The same.
-  bool is_cut_off = false;                                // The same.
-  std::vector<std::string> refusals = {};                 // Lines that the user has not seen yet.
+  bool has_finished = false;               // See cluster::Exit.
+  bool is_script_cut_short = false;        // The same.
+  std::string remote_model = {};           // The same.
+  bool is_cut_off = false;                 // The same.
+  std::vector<std::string> refusals = {};  // Unseen lines about refused and failed scripts.
   std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
 };
 

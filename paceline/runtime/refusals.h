@@ -13,6 +13,12 @@
 
 namespace paceline::runtime {
 
+// A text that puts words before a long reason may have lost the reason's end.
+inline bool quotes(const std::string& text, const std::string& reason) {
+  constexpr std::size_t kComparedLetters = 400;
+  return text.find(reason.substr(0, kComparedLetters)) != std::string::npos;
+}
+
 // Keeps the reasons for which Paceline has refused this host's workers. The user reads each reason
 // once: at the very end, or when it is clear that the run goes on.
 class Refusals {
@@ -27,8 +33,8 @@ class Refusals {
 
   // The news of a worker's end quotes the reason.
   bool are_quoted_in(const std::string& text) const {
-    return std::ranges::any_of(
-        entries_, [&](const Entry& entry) { return text.find(entry.why) != text.npos; });
+    return std::ranges::any_of(entries_,
+                               [&](const Entry& entry) { return quotes(text, entry.why); });
   }
 
   // Before the first step, the other workers may need long to meet the same refusal.
@@ -40,8 +46,11 @@ class Refusals {
   bool holds_reason_of_main() const {
     return std::ranges::any_of(entries_, &Entry::is_held_of_main);
   }
-  std::optional<std::string> take_reason_of_main() {
-    const auto entry = std::ranges::find_if(entries_, &Entry::is_held_of_main);
+  // Returns the refusal that has ended the run with this error, if any.
+  std::optional<std::string> take_reason_of(const std::string& error) {
+    auto entry = std::ranges::find_if(entries_, &Entry::is_held_of_main);
+    if (entry == entries_.end())
+      entry = std::ranges::find_if(entries_, [&](const Entry& e) { return quotes(error, e.why); });
     if (entry == entries_.end()) return std::nullopt;
     entry->is_shown = true;
     return entry->why;

@@ -104,6 +104,7 @@ Json View::with_hosts(Json status) const {
   status["hosts"] = hosts_json(*map, leader);
   status["exit"] = exit ? Json(to_string(*exit)) : Json();
   status["script_end_unknown"] = misses_script_end;
+  status["failure"] = monitoring::or_null(failure);
   return status;
 }
 

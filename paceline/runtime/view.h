@@ -24,6 +24,7 @@ struct View {
       {};                             // Set while the last frame is not the present.
   std::optional<ExitCode> exit = {};  // How the run has ended.
   bool misses_script_end = false;     // The main script may yet fail on another host.
+  std::string failure = {};           // Why the run, or a script of it, has failed.
 
   bool leads() const { return leader == self; }
   // Returns the address at which to dial `host`. It is empty if `host` only dials out.

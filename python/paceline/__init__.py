@@ -106,7 +106,7 @@ if environment.settings:
     importlib.import_module("paceline._base.device_errors").install(environment.settings)
     versions.require("torch")
     if not environment.settings.is_child:  # The children of one script must not all draw the same numbers.
-        importlib.import_module("paceline._data.generators").seed_by_default(environment.settings.seed)
+        importlib.import_module("paceline._data.generators").seed_by_default(environment.settings.default_seed)
     importlib.import_module("paceline._base.process").watch_exit_code()
     importlib.import_module("paceline._base.wsl").limit_gpu_memory()
     importlib.import_module("paceline._adapters.trackers").share_runs(environment.settings)

@@ -101,6 +101,22 @@ def report_device_failure(to_agent: int, error: bytes, training: int, step: int,
 def report_refusal(to_agent: int, why: bytes) -> None:
     """Tells the agent that an error of the package has ended the script."""
 
+class ExceptionKind(enum.Enum):
+    AT_START = 0
+
+    REFUSAL = 1
+
+    OTHER = 2
+
+def report_exception(to_agent: int, kind: ExceptionKind, why: bytes) -> None:
+    """Tells the agent that an exception ends the script."""
+
+def report_finished(to_agent: int) -> None:
+    """Tells the agent that the script has reached its end by itself."""
+
+def report_count(to_agent: int, is_right: bool) -> None:
+    """Tells the agent whether the loop has run each iteration."""
+
 class Activity(enum.Enum):
     WAITING = 0
 

@@ -83,6 +83,24 @@ void bind_agent(nb::module_& module) {
         tell_agent(to_agent, runtime::Refusal{string_of(why)});
       },
       "to_agent"_a, "why"_a, "Tells the agent that an error of the package has ended the script.");
+  using Kind = cluster::ScriptRaised::Kind;
+  nb::enum_<Kind>(module, "ExceptionKind")
+      .value("AT_START", Kind::AtStart)
+      .value("REFUSAL", Kind::Refusal)
+      .value("OTHER", Kind::Other);
+  module.def(
+      "report_exception",
+      [](int to_agent, Kind kind, const nb::bytes& why) {
+        tell_agent(to_agent, cluster::ScriptRaised{kind, string_of(why)});
+      },
+      "to_agent"_a, "kind"_a, "why"_a, "Tells the agent that an exception ends the script.");
+  module.def(
+      "report_finished", [](int to_agent) { tell_agent(to_agent, cluster::ScriptFinished{}); },
+      "to_agent"_a, "Tells the agent that the script has reached its end by itself.");
+  module.def(
+      "report_count",
+      [](int to_agent, bool is_right) { tell_agent(to_agent, cluster::LoopCounted{is_right}); },
+      "to_agent"_a, "is_right"_a, "Tells the agent whether the loop has run each iteration.");
 }
 
 void bind_watchdog(nb::module_& module) {

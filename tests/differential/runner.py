@@ -87,8 +87,9 @@ def run_shared(case, folder, variables, step_seconds):
                 break
             (folder / "train.py").write_text(case.script())
             command += ["--resume", "latest"]
-            if case.may_count:
-                command.append("--accept-difference=counter")
+        # Such a run could otherwise be refused, or stop with its main script.
+        if case.may_count and (codes or (fault.kind == "kill" and case.victim == 0)):
+            command.append("--accept-difference=counter")
         _plan_day(case, fault, folder, step_seconds)
         codes.append(execute([*command, "train.py"], folder, variables))
     return Outcome.read(folder, codes)

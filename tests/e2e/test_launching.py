@@ -141,7 +141,9 @@ python3 -c 'import subprocess, sys; subprocess.run(sys.argv[1:])' python3 train.
 echo done
 """,
     )
-    run = start_script("train.sh", tmp_path, 10**6, options=["--no-python"], cwd=tmp_path)
+    run = start_script(
+        "train.sh", tmp_path, 10**6, options=["--accept-difference=counter", "--no-python"], cwd=tmp_path
+    )
 
     def trainers():
         return {int(path.name.partition("-")[2]) for path in tmp_path.glob("trains-*")}

@@ -36,7 +36,7 @@ for epoch in paceline.epochs(3):
         scheduler.step()
 """
 BACK_ENDS = {
-    "lockstep": ["--split-batches", "on", *FORCE_SHARING],
+    "lockstep": ["--split-batches", "on", "--accept-difference=counter", *FORCE_SHARING],
     "policy": [
         "--sync",
         "asp",

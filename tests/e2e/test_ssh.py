@@ -182,7 +182,8 @@ def test_train_sends_a_host_only_its_own_partitions(project, tmp_path, folder):
 
 
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
-    first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", *FORCE_SHARING)
+    options = ["--min-machines", "2", "--split-batches", "on", "--accept-difference=counter", *FORCE_SHARING]
+    first, said = start(project, "box,stranger", ODD, *options)
     # After a long cut, the host first trains a fork, which the first machine may overrule.
     trains = tmp_path / "follows"
     wait_for("an epoch on the host", (tmp_path / "trains-1").exists)

@@ -147,7 +147,7 @@ def finish(process, folder, code=0):
 
 FAULTS = {
     "resume after a step": ["-np", 1],
-    "kill in a validation": ["-np", 2, "--split-batches", "on"],
+    "kill in a validation": ["-np", 2, "--split-batches", "on", "--accept-difference=counter"],
     "slow main worker": ["-np", 2, "--step-floor-ms", "1000,10"],
 }
 

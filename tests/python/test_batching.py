@@ -9,7 +9,7 @@ from fake_run import FakeRun
 from paceline.errors import InvalidArgument
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
-from paceline._step.memory import is_out_of_memory
+from paceline._base.device_errors import is_out_of_memory
 from test_session import Experts, Script
 from torch.optim import lr_scheduler
 

@@ -1,14 +1,17 @@
 #pragma once
 
 #include <functional>
+#include <map>
 #include <optional>
 #include <string>
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/main_worker.h"
 #include "paceline/protocol/codec.h"
 #include "paceline/sim/driver.h"
 #include "tests/sim/host_faults.h"
+#include "tests/sim/loop_counter.h"
 #include "tests/sim/rollback_checker.h"
 
 namespace paceline::sim {
@@ -32,6 +35,8 @@ class CheckedHosts : public Engine {
   }
 
   void perform(Pid pid, const core::Input& input) override {
+    if (const auto* main = std::get_if<core::MainChanged>(&input))
+      counters_[pid].set_main(main->is_main);
     Engine::perform(pid, input);
     if (pid == this->coordinator_pid_ && !host_checker_.is_forked())
       this->fail(rollback_checker_.see(this->topology_.site_of(pid), *this->newest_stats()));
@@ -76,6 +81,26 @@ class CheckedHosts : public Engine {
   void on_agent_step(Site site) override {
     this->fail(host_checker_.see_map(site, this->hosts_.map(site)));
     this->result_.is_forked = host_checker_.is_forked();
+    if (this->hosts_.map(site).stopping == stop_without_count_) check_stop_without_count();
+  }
+
+  void count_iterations(Pid pid, const cluster::Spawn& spawn) {
+    counters_[pid] = {
+        spawn, [this, pid](cluster::Event event) { this->hosts_.say(pid, std::move(event)); }};
+  }
+
+  void check_stop_without_count() {
+    if (std::exchange(has_lost_count_, true) || host_checker_.is_forked()) return;
+    if (!host_checker_.has_lost_main())
+      this->fail("invariant 22: the run stops for a main worker that it has not lost");
+    for (const auto& [pid, counter] : counters_) {
+      const bool is_able =
+          this->is_alive(pid) && host_checker_.is_healthy(this->topology_.site_of(pid));
+      if (is_able && counter.is_right()) {
+        this->fail(cat("invariant 22: the run stops, although ", to_string(this->node_of(pid)),
+                       " has run each iteration"));
+      }
+    }
   }
 
   void on_agent_exit(Site site) override { host_faults_.see_exit(site); }
@@ -98,8 +123,11 @@ class CheckedHosts : public Engine {
   HostChecker host_checker_;
   HostFaults host_faults_;
   RollbackChecker rollback_checker_;
+  std::map<Pid, LoopCounter> counters_;
+  bool has_lost_count_ = false;  // The run stops, because no script can succeed the main one.
 
  private:
+  const cluster::RunEnd stop_without_count_ = cluster::end_without_count();
   std::optional<Pid> killed_by_agent_;  // The latest one.
 };
 

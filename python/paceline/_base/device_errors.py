@@ -24,6 +24,25 @@ _OF_SCRIPT = re.compile(
     "|invalid device ordinal|invalid configuration argument|_NOT_SUPPORTED|_BAD_PARAM|_INVALID_VALUE"
     "|when stream is capturing|previous error during capture"
 )
+# PyTorch raises a plain RuntimeError with these words: on the CPU, on Apple's GPUs, and from CUDA's libraries.
+_MEMORY_SIGNS = (
+    "can't allocate memory",
+    "not enough memory",
+    "out of memory",
+    "std::bad_alloc",
+    "_ALLOC_FAILED",
+    "_ALLOCATION_FAILED",
+)
+
+
+def is_out_of_memory(error: BaseException | None) -> bool:
+    """Says whether a lack of memory has caused this exception."""
+    for _ in range(16):  # Causes can form a circle.
+        has_sign = isinstance(error, RuntimeError) and any(sign in str(error) for sign in _MEMORY_SIGNS)
+        if has_sign or isinstance(error, MemoryError) or type(error).__name__ == "OutOfMemoryError":
+            return True
+        error = error and error.__cause__
+    return False
 
 
 def find(error: BaseException | None) -> str:

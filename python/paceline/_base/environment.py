@@ -35,6 +35,7 @@ class Settings:
     rank: int = 0
     size: int = 1
     seed: int = 1
+    script_seed: int = 0  # 0 means `seed`.
     local: int = 0  # The worker's number on its machine.
     locals: int = 1  # Number of workers on its machine.
     split_batches: str = "auto"
@@ -58,6 +59,12 @@ class Settings:
     host: str = ""  # IP address or name that the run advertises for this machine.
     status: str = ""  # File with the run's status on this machine.
     is_main: bool | None = None  # Whether the worker was the main one when it started. None leaves that to rank 0.
+    starts_late: bool = False  # Whether the run has trained before this process began.
+
+    @property
+    def default_seed(self) -> int:
+        """The seed of a script that sets none."""
+        return self.script_seed or self.seed
 
     @property
     def is_main_now(self) -> bool:
@@ -65,7 +72,7 @@ class Settings:
         if _ask_is_main and self is settings:
             answer = _ask_is_main()
             if answer is not None:
-                return answer
+                return answer and not _has_declined
         return self.rank == 0 if self.is_main is None else self.is_main
 
     @property
@@ -120,6 +127,7 @@ def _pipe(descriptor: int, path: str, mode: int) -> int:
 _text = os.environ.pop("PACELINE_WORKER", "")
 settings: Settings | None = Settings.parse(_text) if _text else None
 _ask_is_main: Callable[[], bool | None] | None = None
+_has_declined = False
 
 
 def claim_worker() -> None:
@@ -134,6 +142,16 @@ def follow_main_worker() -> None:
     global _ask_is_main
     claim_worker()
     _ask_is_main = _worker.is_main
+
+
+def has_joined() -> bool:
+    return _ask_is_main is not None
+
+
+def decline_main_role() -> None:
+    """This script never acts as the main one, even if the run chooses its worker."""
+    global _has_declined
+    _has_declined = True
 
 
 def program() -> str:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("paceline")
 
 _INTERRUPTED, _TERMINATED = 130, 143  # Values of paceline/base/exit_code.h.
+_STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}
 
 
 @functools.cache
@@ -36,8 +37,18 @@ class _Signals:
     def __init__(self, own_handler: object) -> None:
         self._own_handler = own_handler
         self._received, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._writer = writer
+        self.handled: set[int] = set()  # Signals that have reached `own_handler`.
         if (other := signal.set_wakeup_fd(writer, warn_on_full_buffer=False)) >= 0:  # An event loop needs it more.
             signal.set_wakeup_fd(other)
+
+    def may_have_stopped_script(self) -> bool:
+        """Says whether a signal may have reached a handler of the script. Call it only at exit."""
+        if signal.set_wakeup_fd(-1) != self._writer:  # An event loop has got the signals.
+            return True
+        with contextlib.suppress(BlockingIOError):
+            return bool(_STOP_SIGNALS.intersection(os.read(self._received, 1 << 16)) - self.handled)
+        return False
 
     def forward_sigterm(self) -> bool:
         """Returns False if the script has no handler.
@@ -55,6 +66,7 @@ class _Signals:
 
 
 _signals: _Signals | None = None
+_is_ended_by_run = False
 
 
 class _Interrupted(SystemExit, KeyboardInterrupt):
@@ -101,6 +113,8 @@ def watch_exit_code() -> None:
 
 def ending(is_main: bool, stop: Stop) -> BaseException:
     """Logs why the run has ended for this worker, and returns the exception that ends the script."""
+    global _is_ended_by_run
+    _is_ended_by_run = True
     code, run_code = stop.exit_code, stop.run_exit_code
     if code:
         of_run = "the run has stopped" if run_code in (_INTERRUPTED, _TERMINATED) else "the run has ended"
@@ -110,6 +124,14 @@ def ending(is_main: bool, stop: Stop) -> BaseException:
     if run_code == _TERMINATED and is_main:
         return Preempted(_TERMINATED) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
     return _Interrupted(_INTERRUPTED) if run_code == _INTERRUPTED and is_main else SystemExit(code)
+
+
+def report_own_end(to_agent: int, error: BaseException | None) -> None:
+    """Tells the agent at exit if the script has reached its end by itself."""
+    if error is None and not _is_ended_by_run and _signals and not _signals.may_have_stopped_script():
+        from paceline import _worker
+
+        _worker.report_finished(to_agent)
 
 
 def exit_as_failed(why: str) -> NoReturn:
@@ -148,7 +170,8 @@ def watch(drain: Callable[[], None], finish: Callable[[BaseException | None], No
 
     def on_signal(number: int, _: FrameType | None) -> None:
         signal.signal(number, signal.SIG_DFL)  # A second signal ends the process at once.
-        if os.getpid() == process:
+        if os.getpid() == process and _signals:
+            _signals.handled.add(number)
             drain()
         else:
             os.kill(os.getpid(), number)

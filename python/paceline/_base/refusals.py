@@ -1,6 +1,6 @@
-"""A refusal is an error of this package that ends a worker's script.
+"""Tells the agent why an exception ends a worker's script.
 
-The worker's host shows it without a traceback.
+A refusal is an error of this package. The worker's host shows it without a traceback.
 """
 
 from __future__ import annotations
@@ -10,11 +10,16 @@ import sys
 import traceback
 from collections.abc import Callable
 from types import TracebackType
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from paceline import _patches
-from paceline._base import environment
-from paceline.errors import Error, InvalidArgument
+from paceline._base import device_errors, environment
+from paceline.errors import Error, InvalidArgument, printable
+
+if TYPE_CHECKING:
+    from paceline._worker import ExceptionKind
+
+_MAX_MESSAGE = 300  # Characters. The worker's log has the whole traceback.
 
 
 def install(settings: environment.Settings) -> None:
@@ -24,12 +29,18 @@ def install(settings: environment.Settings) -> None:
     process, to_agent = os.getpid(), os.dup(settings.to_agent)
 
     def show(original: Callable[..., None], kind: type, error: BaseException, trace: TracebackType | None) -> None:
-        if not isinstance(error, Error) or os.getpid() != process:
+        if not isinstance(error, Exception) or os.getpid() != process:
             return original(kind, error, trace)
-        text = f"{_place_in_script(trace)}{error}"
         from paceline import _worker
 
+        if not isinstance(error, Error):
+            original(kind, error, trace)
+            line = printable(f"{kind.__name__}: {error}".removesuffix(": ")).partition("\n")[0][:_MAX_MESSAGE]
+            text = f"{_place_in_script(trace)}{line}"
+            return _worker.report_exception(to_agent, _kind_of(error), text.encode(errors="replace"))
+        text = f"{_place_in_script(trace)}{error}"
         _worker.report_refusal(to_agent, text.encode(errors="replace"))
+        _worker.report_exception(to_agent, _kind_of(error), text.encode(errors="replace"))
         if not settings.is_main_now:  # This goes to the worker's log.
             print(text, file=sys.stderr)
 
@@ -40,6 +51,18 @@ def refuse_sharding(name: str, fix: str = "train the plain model without it") ->
     raise InvalidArgument(
         f"Paceline does not work with {name}, because each worker needs the whole model and its optimizer", fix
     )
+
+
+def _kind_of(error: Exception) -> ExceptionKind:
+    from paceline._worker import ExceptionKind
+
+    is_refusal = isinstance(error, InvalidArgument)
+    if environment.has_joined():
+        return ExceptionKind.REFUSAL if is_refusal else ExceptionKind.OTHER
+    is_of_machine = device_errors.is_out_of_memory(error) or device_errors.find(error)
+    if is_of_machine or (isinstance(error, Error) and not is_refusal):
+        return ExceptionKind.OTHER
+    return ExceptionKind.AT_START
 
 
 def _place_in_script(trace: TracebackType | None) -> str:

@@ -80,7 +80,7 @@ def _attach(module: ModuleType, first_state: object) -> None:
     if settings := hooks.environment.settings:
         # `seed_by_default` cannot tell whether the script has seeded it.
         if not settings.is_child and _random_state() == first_state:
-            random.seed(settings.seed)
+            random.seed(settings.default_seed)
         getattr(hooks, _HOOKS[module.__name__])(module)
 
 

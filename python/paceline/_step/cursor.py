@@ -10,7 +10,8 @@ from __future__ import annotations
 import dataclasses
 import enum
 import itertools
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from paceline._base.backend import (
@@ -37,6 +38,8 @@ from paceline._step.skips import report_disagreement
 from paceline._step.step_limit import AtLimit, StepLimit
 from paceline._step.window import Kind, Start, Window
 from paceline.errors import NotFound
+
+_POLL_SECONDS = 0.05
 
 
 class Pending(enum.Enum):
@@ -74,6 +77,7 @@ class Cursor:
         # The batches of the last complete epoch, by its number. Its backlog may move into the next epoch.
         self._last_epochs: dict[int, Sequence[Any]] = {}
         self.audits = AuditWindows(self)
+        self.must_wait: Callable[[Assignment], bool] = lambda _: False  # See `succession.py`.
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
@@ -190,6 +194,9 @@ class Cursor:
             answer = self.backend.next(
                 self.progress.epoch, self._epoch_end(), sync_step - self.progress.run_start if sync_step else 0
             )
+            if isinstance(answer, Assignment) and self.must_wait(answer):
+                time.sleep(_POLL_SECONDS)  # The run may need the replica, which only `next` gives, so this polls.
+                continue
             if isinstance(answer, Assignment):
                 self.audits.drop_dry_runs()
                 self._apply_rule(answer.rule)

@@ -17,16 +17,6 @@ from paceline._data.division import Iteration
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
 
-# PyTorch raises a plain RuntimeError with these words: on the CPU, on Apple's GPUs, and from CUDA's libraries.
-_SIGNS = (
-    "can't allocate memory",
-    "not enough memory",
-    "out of memory",
-    "std::bad_alloc",
-    "_ALLOC_FAILED",
-    "_ALLOCATION_FAILED",
-)
-
 
 def training_bytes(model: FlatModel, optimizers: Sequence[torch.optim.Optimizer]) -> int:
     """Returns the host memory that gradients and optimizers' state will need. What is not certain does not count."""
@@ -46,16 +36,6 @@ def _state_vectors(optimizer: torch.optim.Optimizer, group: Mapping[str, object]
     if type(optimizer) is torch.optim.SGD and group["momentum"]:
         return 1
     return 0
-
-
-def is_out_of_memory(error: BaseException | None) -> bool:
-    """Says whether a lack of memory has caused this exception."""
-    for _ in range(16):  # Causes can form a circle.
-        has_sign = isinstance(error, RuntimeError) and any(sign in str(error) for sign in _SIGNS)
-        if has_sign or isinstance(error, (MemoryError, torch.cuda.OutOfMemoryError)):
-            return True
-        error = error and error.__cause__
-    return False
 
 
 def report_out_of_memory(settings: Settings, error: BaseException, samples: int) -> None:

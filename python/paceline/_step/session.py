@@ -53,6 +53,7 @@ from paceline._step.resume import ReplayWatch
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
+from paceline._step.succession import Succession
 from paceline._step.update_guard import UpdateGuard
 from paceline._step.watchers import diagnostics
 from paceline._step.watchers.counters import CounterWatch
@@ -83,6 +84,7 @@ class Session:
         self.loss_report = LossReport(self)
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
         self.process_watchers: list[Watcher] = []  # They change the whole process, so only its own session has some.
+        self.succession: Succession | None = None  # The same holds for this one.
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
@@ -293,6 +295,8 @@ class Session:
             self._update_guard.guard_scaler(scaler)
         earlier = self.counters if self.setup.phase.training else None
         self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
+        if self.succession:
+            self.cursor.must_wait = self.succession.must_wait
         self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
         return self.phase
 
@@ -639,12 +643,23 @@ def current() -> Session:
         watchdog.start(setup.settings, lambda: backend.finish(False, False) if backend.replicates else None)
         session.recorder.start(TelemetrySender.instance())
         process.watch(backend.drain, session.finish)
+        # This runs before `finish`, which waits for the run.
+        process.at_exit(functools.partial(process.report_own_end, setup.settings.to_agent))
+        _name_seed(setup.settings)
         return backend
 
     session = Session(environment.settings, connect_process)
     replay_files = replay.HeldFiles(environment.settings, shared_files())
-    session.process_watchers.append(ReplayWatch(lambda: session.cursor, replay_files))
+    session.succession = Succession(environment.settings, lambda: session.cursor, lambda: session.counters.tracker)
+    session.process_watchers += [session.succession, ReplayWatch(lambda: session.cursor, replay_files)]
     return session
+
+
+def _name_seed(settings: Settings) -> None:
+    if settings.script_seed and settings.is_main_now and torch.initial_seed() == settings.script_seed:
+        process.logger.warning(
+            "paceline: the script sets no seed. To repeat this run, add --set run.script_seed=%d", settings.script_seed
+        )
 
 
 @functools.cache

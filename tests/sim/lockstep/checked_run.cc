@@ -61,7 +61,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (!end) return std::nullopt;
     outcome_.saved = saved_[end->site];
     if (checker_ == nullptr) return std::nullopt;
-    if (host_checker_.may_end_early() || is_main_lost_too_late()) checker_->allow_failure();
+    if (host_checker_.may_end_early() || has_lost_count_ || is_main_lost_too_late())
+      checker_->allow_failure();
     if (end->how.exit_code == ExitCode::Ok && !has_main_finished_ && setup_.run.budget == 0)
       fail("invariant 10: the run ends well, but no script has reached its end as the main one");
     checker_->see_result_killed(killed_result());
@@ -168,6 +169,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
                                      learner_, static_cast<Listener&>(*this), pool_);
     record = {.script = script.get(), .is_main = spawn.is_main};
     processes_.back().script = std::move(script);
+    // The user of a resumed loop has accepted its wrong count.
+    if (setup_.program.may_count && !setup_.run.history.resume) count_iterations(pid, spawn);
     if (rank < scenario_.start_at.size()) pause(pid, scenario_.start_at[rank]);
     return pid;
   }
@@ -287,20 +290,31 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     fail(checker_->see_step(position));
   }
 
-  bool is_main() override { return records_[running_].is_main; }
+  bool is_main() override { return records_[running_].is_main && !counters_[running_].is_wrong(); }
+
+  bool must_wait(const paceline::lockstep::Assignment& assignment) override {
+    counters_[running_].reach(assignment.step);
+    return counters_[running_].must_wait();
+  }
 
   void iterated(const paceline::lockstep::Assignment& assignment) override {
-    if (!is_main()) return;
+    if (is_main()) iterated_as_main(assignment);
+    counters_[running_].iterate();
+  }
+
+  void iterated_as_main(const paceline::lockstep::Assignment& assignment) {
     if (assignment.is_extra && setup_.program.may_count)
       fail("invariant 22: the main loop runs an extra step");
     check_main_loop(assignment.step);
     records_[running_].loop_step = assignment.step + (assignment.is_extra ? 0 : 1);
   }
 
-  // A main script that starts again begins at any step. The first one begins at step 0.
+  // The first main script begins at step 0. A later one begins at any step, unless it counts.
   void check_main_loop(std::uint64_t step) {
-    const bool is_successor = node_of(running_).index > 0 || records_[running_].has_changed_role;
-    if (checker_ == nullptr || host_checker_.is_forked() || is_successor) return;
+    if (checker_ == nullptr || host_checker_.is_forked()) return;
+    if (const LoopCounter& counter = counters_[running_]; counter.has_succeeded())
+      return fail(checker_->see_main_loop(counter.iterations(), step));
+    if (node_of(running_).index > 0 || records_[running_].has_changed_role) return;
     const bool is_first =
         !std::exchange(has_main_begun_, true) && !checker_->has_faults() && !setup_.program.fails;
     const std::uint64_t expected = records_[running_].loop_step.value_or(is_first ? 0 : step);
@@ -335,6 +349,10 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     log(running_, has_failed ? "the script has failed" : "the script has ended");
     if (checker_ && has_failed) checker_->see_exception();
     records_[running_].has_thrown |= has_failed;
+    if (!has_failed) {
+      counters_[running_].reach(records_[running_].script->worker().script().position.step);
+      hosts_.say(running_, cluster::ScriptFinished{});
+    }
     if (!has_failed && !is_main()) return;
     if (!has_failed) check_main_loop(records_[running_].script->worker().script().position.step);
     has_main_finished_ |= !has_failed && !records_[running_].is_promoted_late;

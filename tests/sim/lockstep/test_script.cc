@@ -251,6 +251,7 @@ bool TestScript::take_assignment() {
   if (!assignment.is_extra && is_past_break(assignment.step)) return go(&TestScript::flush);
   // The run may not know the last step of a script that counts its steps.
   if (!assignment.is_extra && assignment.step >= program_.steps) return go(&TestScript::finish);
+  if (listener_.must_wait(assignment)) return go(&TestScript::ask, std::chrono::milliseconds(50));
   std::string parts;
   for (const protocol::Range& part : assignment.parts) {
     parts += cat(" ", part.begin, "+", part.count);

@@ -23,6 +23,7 @@ class TestScript final : public Script {
     virtual void note(const std::string& text) = 0;
     virtual void stepped(WorkerId worker, Time began, const protocol::Position& position,
                          bool has_trained) = 0;  // A step fails with its exchange.
+    virtual bool must_wait(const paceline::lockstep::Assignment& step) = 0;  // See LoopCounter.
     virtual void iterated(const paceline::lockstep::Assignment& step) = 0;  // The loop's body runs.
     virtual bool is_main() = 0;
     virtual void restored(const protocol::Position& before, const protocol::Position& now) = 0;

@@ -43,7 +43,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     plan_faults();
     if (run_events()) {
       if (!ended_) fail(kNoEnd);
-      test_.may_fail = test_.may_fail || host_checker_.may_end_early() || is_main_lost_too_late();
+      test_.may_fail = test_.may_fail || host_checker_.may_end_early() || has_lost_count_ ||
+                       is_main_lost_too_late();
       if (result_.failure.empty() && !is_stranded_) fail(audit_.check_end(coordinator(), result_));
     }
     sum_up_run();
@@ -144,6 +145,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   Pid spawn_worker(Site site, const cluster::Spawn& spawn) {
     const Pid pid = start(new_process(), spawn.node, site);
+    if (main_loop_.keeps_count()) count_iterations(pid, spawn);
     start_worker(pid, /*caches_model=*/true);
     if (spawn.node.index < test_.start_at.size() && !test_.hosts.empty())
       pause(pid, test_.start_at[spawn.node.index]);
@@ -316,7 +318,9 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
       restores_.see_compute(pid, *compute);
       if (host_checker_.has_lost_main() || host_checker_.is_forked()) main_loop_.see_new_main();
-      fail(main_loop_.see_part(process.is_main, compute->begin, compute->count));
+      if (process.script != nullptr) count_part(pid, *compute);
+      const bool acts_as_main = process.is_main && !counters_[pid].is_wrong();
+      fail(main_loop_.see_part(acts_as_main, compute->begin, compute->count));
       const bool is_main_script = process.script != nullptr && process.is_main;
       if (!host_checker_.is_forked())
         fail(lookahead_.see_pass({process.node.index}, is_main_script, *compute));
@@ -334,6 +338,16 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       return;
     }
     CheckedHosts::on_output(pid, output);
+  }
+
+  void count_part(Pid pid, const core::Compute& part) {
+    if (processes_[pid].script->has_ended()) return;
+    LoopCounter& counter = counters_[pid];
+    const std::uint64_t batch = part.begin / test_.script->positions;
+    counter.reach(batch);
+    if (counter.has_succeeded() && !host_checker_.is_forked())
+      fail(main_loop_.see_part_of_successor(counter.iterations(), batch));
+    counter.iterate();
   }
 
   void see_decision(const std::string& line) {
@@ -427,7 +441,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     const core::Compute& job = *process.thread.job;
     if (script == nullptr) return false;
     if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
-    if (script->has_ended()) return true;
+    if (script->has_ended() || counters_[pid].must_wait()) return true;
     if (process.thread.is_cancelled) return false;
     return !script->can_begin(
         job.begin, std::get<std::unique_ptr<parameter_server::Worker>>(process.role)->samples());
@@ -439,8 +453,9 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   void end_script(Pid pid) {
     processes_[pid].script->end();
     log(pid, "its script has ended");
+    hosts_.say(pid, cluster::ScriptFinished{});
     const Time soon = world_.now() + Duration{rng_.between(0, kDeathNoticed.count())};
-    if (processes_[pid].is_main) {
+    if (processes_[pid].is_main && !counters_[pid].is_wrong()) {
       return world_.plan(soon, [this, pid] { hosts_.say(pid, cluster::ScriptEnded{}); });
     }
     const core::StopRequested stop{

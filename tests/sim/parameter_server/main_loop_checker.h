@@ -15,7 +15,7 @@ namespace paceline::sim {
 
 // Checks invariant 22 on the parameter server: the main script computes one part of each batch, in
 // order, and the other scripts lead it by a bounded number of batches. If no worker fails, they
-// never fall behind it, in any epoch. The check ends when the run gets another main script.
+// never fall behind it, in any epoch. Of a successor, it checks only the count.
 class MainLoopChecker {
  public:
   explicit MainLoopChecker(const TestScenario& scenario) : scenario_(scenario) {
@@ -23,11 +23,20 @@ class MainLoopChecker {
     const bool is_main_corrupt = scenario.bad_worker && scenario.bad_worker->worker == WorkerId{0};
     is_checked_ = scenario.script && scenario.script->positions > 1 && !is_main_corrupt && policy &&
                   ((*policy)->is_asynchronous() || (*policy)->applies_whole_supersteps());
+    keeps_count_ = is_checked_ && scenario.script->may_count;
     may_compute_ahead_ = policy && (*policy)->is_asynchronous();
     is_undisturbed_ = is_checked_ && is_undisturbed(scenario);
   }
 
+  // In any other run, the user has declared the loop, or has accepted a wrong count.
+  bool keeps_count() const { return keeps_count_; }
   void see_new_main() { is_checked_ = false; }
+
+  std::string see_part_of_successor(std::uint64_t iterations, std::uint64_t batch) const {
+    if (batch == iterations || scenario_.bad_worker) return {};
+    return cat("invariant 22: the successor's loop is at step ", iterations, ", and the run at ",
+               batch);
+  }
 
   // Returns the broken invariant, or nothing.
   std::string see_part(bool is_main, std::uint64_t position, std::uint64_t count) {
@@ -67,6 +76,7 @@ class MainLoopChecker {
 
   const TestScenario& scenario_;
   bool is_checked_ = false;
+  bool keeps_count_ = false;
   bool may_compute_ahead_ = false;
   bool is_undisturbed_ = false;
   std::map<std::uint64_t, std::uint64_t> begun_;  // Positions of each batch.

@@ -28,6 +28,7 @@ struct Round {
     std::vector<protocol::Part> parts;
     State state = State::Working;
     bool is_outlier = false;  // The guard has left out its vector.
+    bool has_begun = false;   // Its script has begun the step.
     Time began{};             // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
     double seconds = 0;     // The script's own time, from its report.

@@ -54,7 +54,7 @@ class GradientRules final : public RoundRules {
     const auto main = round.shares.find(run_.roster.main());
     if (main != round.shares.end() && main->second.state == Round::State::Dropped &&
         !main->second.is_outlier)
-      return round.count(Round::State::Finished) == 0;
+      return round.count(Round::State::Finished) == 0 && !counts_without(main->second);
     const auto is_missed = [&](const auto& entry) {
       const auto& [worker, share] = entry;
       return share.state == Round::State::Dropped && is_needed(round, worker);
@@ -124,6 +124,13 @@ class GradientRules final : public RoundRules {
   }
 
  private:
+  // If the main worker is dead, a repeat would spoil the count of each successor. If only its link
+  // is broken, its loop counts the step that it has begun.
+  bool counts_without(const Round::Share& main) const {
+    return parts_.job.script.auditing.may_count && main.has_begun &&
+           run_.roster.find(run_.roster.main()) == nullptr;
+  }
+
   bool is_needed(const Round& round, WorkerId worker) const {
     return !round.audit || round.audit->shares.contains(worker) || worker == run_.roster.main();
   }

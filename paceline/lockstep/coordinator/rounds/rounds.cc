@@ -129,8 +129,10 @@ void Rounds::count_backlog(const protocol::Position& position) {
 
 void Rounds::take(WorkerId worker, const protocol::Begun& begun) {
   parts_.all_reduce.begins_round(worker, begun.round);
-  if (Round* const round = open_.find(worker, {begun.round}))
-    round->shares[worker].began = run_.out.now();
+  Round* const round = open_.find(worker, {begun.round});
+  if (round == nullptr) return;
+  round->shares[worker].has_begun = true;
+  round->shares[worker].began = run_.out.now();
 }
 
 void Rounds::take(WorkerId worker, const protocol::Report& report) {

@@ -306,6 +306,7 @@ class OneBatchAtATime final : public EqualParts {
     if (!main_.is_trusted()) return true;
     const bool has_begun = free.begin / step_size() < main_.next_batch();
     if (worker == main_.worker()) return !has_begun || main_.may_repeat(free);
+    if (main_.is_awaited()) return false;
     // Workers get their parts by rank, so a successor of worker 0 may come after this worker.
     const bool may_lead = worker < main_.worker() && roster_.is_ready(main_.worker());
     return has_begun || free.begin % step_size() > 0 || may_lead;

@@ -10,11 +10,14 @@ std::uint64_t MainLoop::next_batch() const {
   return reached / positions + (reached % positions > 0 ? 1 : 0);
 }
 
-// A successor of worker 0 has no right count to lose. And only a second opinion tells a broken
-// machine from bad samples, which matters more than the count.
+bool MainLoop::keeps_count() const {
+  return roster_.split().may_count &&
+         std::ranges::count(roster_.profile().accepted, "counter") == 0;
+}
+
+// Only a second opinion tells a broken machine from bad samples, which matters more than the count.
 bool MainLoop::may_repeat(const Batch& samples) const {
-  const bool is_accepted = std::ranges::count(roster_.profile().accepted, "counter") > 0;
-  if (!roster_.split().may_count || is_accepted || worker() != WorkerId{0}) return true;
+  if (!keeps_count()) return true;
   const std::optional<WorkerId> doubted = samples.failed ? samples.failed : quarantine_.suspect();
   return doubted && doubted != worker();
 }

@@ -24,12 +24,16 @@ class MainLoop {
   std::uint64_t next_batch() const;
   // Whether the main worker may train these samples, although its loop has passed their batch.
   bool may_repeat(const Batch& samples) const;
+  // Whether the others must leave the samples of a lost main worker alone. An extra iteration would
+  // spoil the count of its successor.
+  bool is_awaited() const { return keeps_count() && is_trusted() && !roster_.is_ready(worker()); }
 
   // Call it regularly. Samples are *stranded* if only a repeat could train them. Returns true if
   // the run must skip them now, because no other worker has come for them.
   bool gives_up(bool has_stranded_samples, Time now);
 
  private:
+  bool keeps_count() const;
   bool may_get_help() const;
 
   const CoordinatorOptions& options_;

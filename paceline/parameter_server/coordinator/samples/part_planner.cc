@@ -45,7 +45,7 @@ std::optional<protocol::Range> PartPlanner::next(WorkerId worker) const {
   if (!parts_.ledger.has_free()) return std::nullopt;
   const Team now = team();
   if (worker == parts_.main.worker()) return next_for_main(now);
-  if (!now.paces.contains(worker)) return std::nullopt;
+  if (!now.paces.contains(worker) || parts_.main.is_awaited()) return std::nullopt;
   const std::optional<protocol::Range> hole = next_hole(worker, now);
   return hole ? hole : next_ahead(worker, now);
 }
@@ -107,7 +107,7 @@ bool PartPlanner::is_main_lease_outdated() const {
 }
 
 std::vector<Batch> PartPlanner::stranded() const {
-  if (!helpers().empty()) return {};
+  if (!helpers().empty() || !parts_.roster.is_ready(parts_.main.worker())) return {};
   std::vector<Batch> found = holes(main_batch());
   std::erase_if(found, [&](const Batch& hole) { return parts_.main.may_repeat(hole); });
   return found;

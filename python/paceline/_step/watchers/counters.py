@@ -74,6 +74,10 @@ class CounterWatch(Watcher):
         """Number of steps in which this script has taken part, in all its trainings."""
         return self._tracker.steps_made
 
+    @property
+    def tracker(self) -> MismatchTracker:
+        return self._tracker
+
     # ---- the script ----
 
     def on_should_step(self) -> None:

@@ -19,7 +19,7 @@ from paceline._data.division import Iteration
 from paceline._data.order import Order
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
-from paceline._step.memory import is_out_of_memory, report_out_of_memory
+from paceline._step.memory import report_out_of_memory
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
@@ -170,7 +170,7 @@ def exit_if_device_failed(setup: Setup, step: Step | None, steps_done: int, erro
 
 def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
     """Asks for a new process if a smaller share may fit into memory. Other failures only get advice."""
-    if is_out_of_memory(error):
+    if device_errors.is_out_of_memory(error):
         samples = step.samples_at_once() if step else 0
         if step and samples > max(setup.division.min_samples, step.window.rule.min_part):
             report_out_of_memory(setup.settings, error, samples)

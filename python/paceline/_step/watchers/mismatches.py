@@ -40,6 +40,11 @@ class MismatchTracker:
         self._calibrations = 0
         self._has_only_resumed = setup.settings.is_resumed  # Whether a resume is the only cause of skipped steps.
 
+    @property
+    def expected_step(self) -> int:
+        """The step that the loop's own counter has reached."""
+        return self._next_step + self.dry_runs
+
     def first_of(self, *mismatches: Mismatch) -> Mismatch | None:
         """Returns the first argument that has happened."""
         return next((mismatch for mismatch in mismatches if mismatch in self.seen), None)
