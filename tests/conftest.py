@@ -45,6 +45,8 @@ ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 # Several tests run at once, so none of them gets a pool of threads.
 os.environ["OMP_NUM_THREADS"] = "1"
+# A script without a seed would draw other random numbers in each run of a test.
+os.environ["PACELINE_SEED"] = ENVIRONMENT["PACELINE_SEED"] = "1"
 # Many tests give a loader a local class or function. Python 3.14 would start its processes with forkserver, which
 # pickles them.
 multiprocessing.set_start_method("fork", force=True)
@@ -569,7 +571,7 @@ def paceline(tmp_path):
     """Runs the program in an empty folder."""
 
     def run(*words, stdin="", env=None):
-        clean = {k: v for k, v in os.environ.items() if not k.startswith("PACELINE_")}
+        clean = {k: v for k, v in os.environ.items() if k == "PACELINE_SEED" or not k.startswith("PACELINE_")}
         done = subprocess.run(
             [PACELINE, *map(str, words)],
             cwd=tmp_path,

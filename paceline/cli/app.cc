@@ -13,6 +13,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/completion.h"
 #include "paceline/launch/console/output.h"
+#include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
 #include "paceline/os/self.h"
 
@@ -231,9 +232,16 @@ int complete(std::span<const std::string> words, const std::vector<Command>& com
   return 0;
 }
 
+// Only the command that the user has typed warns. An agent starts the internal ones, and `--on`
+// starts one with an invitation.
+void warn_of_unknown_variables(const Command& command) {
+  const bool is_invited = !launch::variable(launch::kInvitationVariable).empty();
+  if (command.group == Group::Internal || is_invited) return;
+  for (const std::string& name : launch::unknown_variables(os::environment()))
+    launch::notify(cat("warning: the environment variable ", name, " has no effect on Paceline"));
+}
+
 int run(const std::vector<std::string>& words, bool json, const std::vector<Command>& commands) {
-  if (auto ok = launch::check_environment(os::environment()); !ok)
-    return launch::report_error(ok.error(), json);
   if (words.empty() || words.front() == "--help" || words.front() == "-h") {
     launch::print(help_of_all(commands));
     return words.empty() ? 2 : 0;
@@ -248,6 +256,7 @@ int run(const std::vector<std::string>& words, bool json, const std::vector<Comm
   const Command* command = find(commands, words.front());
   if (command == nullptr)
     return launch::report_error(unknown_command(commands, words.front()), json);
+  warn_of_unknown_variables(*command);
   if (command->options.empty()) return command->run();  // Another program parses the arguments.
   const Result<bool> runs = read_options(*command, std::span(words).subspan(1));
   if (!runs) return launch::report_error(runs.error(), json);

@@ -1,10 +1,15 @@
 // `paceline run` trains a PyTorch script.
 
+#include <cstdint>
+#include <limits>
 #include <optional>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
+#include "paceline/launch/environment.h"
+#include "paceline/launch/load_config.h"
 #include "paceline/launch/starting.h"
+#include "paceline/runtime/run_process.h"
 
 namespace paceline::cli {
 namespace {
@@ -22,11 +27,30 @@ Result<std::optional<store::RunSpec>> saved_spec(const launch::RunArgs& args) {
   return *saved;
 }
 
+// The drawn seed is not `run.seed`. That one also orders partitioned data and seeds a code's parts,
+// so a script with a seed of its own could not repeat its run.
+Result<store::RunSpec> new_spec(const launch::RunArgs& args) {
+  store::RunSpec spec = store::script_defaults();
+  if (launch::names_key(args, "run.seed")) return spec;
+  if (const std::string text = launch::variable(launch::kSeedVariable); !text.empty()) {
+    const std::optional<std::uint64_t> seed = parse_uint(text);
+    if (!seed)
+      return invalid(cat("expected an integer, got '", text, "'"), "", launch::kSeedVariable);
+    spec.run.seed = *seed;
+    return spec;
+  }
+  constexpr std::uint64_t kMaxSeed = std::numeric_limits<std::int32_t>::max();
+  spec.run.script_seed = static_cast<std::uint32_t>(1 + runtime::draw_process_id() % kMaxSeed);
+  return spec;
+}
+
 Result<store::RunSpec> spec_of_script(const launch::RunArgs& args, const launch::Script& script) {
   const auto saved = saved_spec(args);
   if (!saved) return fail(saved.error());
   const std::optional<store::RunSpec>& before = *saved;
-  auto config = launch::on_this_host(before.value_or(store::script_defaults()), args, script);
+  const Result<store::RunSpec> start = before ? *before : new_spec(args);
+  if (!start) return fail(start.error());
+  auto config = launch::on_this_host(*start, args, script);
   if (!config) return fail(config.error());
   // Each engine saves the optimizer's state in its own format.
   if (before && before->engine() != config->engine()) {

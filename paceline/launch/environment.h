@@ -1,8 +1,7 @@
 #pragma once
 
 #include <string>
-
-#include "paceline/base/result.h"
+#include <vector>
 
 namespace paceline::launch {
 
@@ -10,10 +9,11 @@ inline constexpr const char* kJoinVariable = "PACELINE_JOIN";           // "ADDR
 inline constexpr const char* kOwnerKeyVariable = "PACELINE_OWNER_KEY";  // The text of owner.key.
 // `--on` names a file here. The run opens its port, and writes its folder and its tokens there.
 inline constexpr const char* kInvitationVariable = "PACELINE_INVITATION";
+inline constexpr const char* kSeedVariable = "PACELINE_SEED";  // A new script run's `run.seed`.
 
-// Refuses unknown variables that begin with PACELINE_, because they would be ignored without a
-// word. `environment` is a null-terminated list of "NAME=value".
-Status check_environment(const char* const* environment);
+// Returns the names that begin with PACELINE_ and have no effect. `environment` is a
+// null-terminated list of "NAME=value".
+std::vector<std::string> unknown_variables(const char* const* environment);
 
 // Returns an empty text if the variable is not set.
 std::string variable(const char* name);

@@ -39,6 +39,10 @@ void each_key(C& config, const Visit& visit) {
   constexpr Limits kSeconds{0, 1e6, true};
   visit(Key{"run.seed", "Seeds the initial parameters, the order of the samples and dropout."},
         run.seed);
+  visit(Key{"run.script_seed",
+            "Seeds a script that sets no seed itself. A new run draws it, unless you set it or "
+            "`run.seed`. With 0, the script gets `run.seed`."},
+        run.script_seed);
   visit(Key{"run.dir", "Folder in which each run makes its own folder.", kName}, run.dir);
   visit(Key{"run.save_timeout",
             "Seconds that a stopped run tries to save its model. A complete run tries until it "

@@ -56,6 +56,7 @@ std::string_view to_string(LearningTask task);
 struct RunSpec {
   struct Run {
     std::uint64_t seed = 1;
+    std::uint32_t script_seed = 0;  // 0 means `seed`.
     std::string dir = "runs";
     double save_timeout = 600;  // seconds
     std::string resume;

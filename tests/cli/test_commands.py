@@ -199,10 +199,30 @@ def test_an_option_without_its_value(paceline):
     assert done.code == 2 and done.err.startswith("paceline: --dir: a value is missing; see: ")
 
 
-def test_an_unknown_variable_of_ours_is_an_error(paceline):
-    done = paceline("list", "models", "--json", env={"PACELINE_WORKERS": "4"})
-    assert done.code == 2 and done.json["error"]["where"] == "PACELINE_WORKERS"
-    assert paceline("list", "models", env={"PACELINE_TORCH": "/opt/libtorch"}).code == 0
+def run_echo(paceline, folder, *options, **variables):
+    """Runs a script that prints its worker's settings."""
+    (folder / "echo.sh").write_text('#!/bin/sh\necho "$PACELINE_WORKER"\n')
+    (folder / "echo.sh").chmod(0o700)
+    return paceline("run", "-np", "1", *options, "--no-python", "echo.sh", env=variables)
+
+
+def test_an_unknown_variable_of_ours_gets_one_warning(paceline, tmp_path):
+    done = run_echo(paceline, tmp_path, PACELINE_WORKERS="4", PACELINE_TORCH="/opt/libtorch")
+    assert done.out and done.err.count("PACELINE_") == 1
+    assert "warning: the environment variable PACELINE_WORKERS has no effect" in done.err
+    assert "PACELINE_WORKERS" not in (tmp_path / "runs/latest/logs/coordinator-0.log").read_text()
+
+
+def test_each_new_run_of_a_script_draws_a_seed_unless_it_is_given(paceline, tmp_path):
+    def seeds(*options, variable=""):
+        settings = json.loads(run_echo(paceline, tmp_path, *options, PACELINE_SEED=variable).out)
+        return settings["seed"], settings["script_seed"]
+
+    first, second = seeds(), seeds()
+    assert first[0] == second[0] == 1 and first[1] != second[1]
+    assert f"script_seed = {second[1]}\n" in (tmp_path / "runs/latest/config.toml").read_text()
+    assert seeds("--set=run.seed=7", variable="9") == (7, 0) and seeds(variable="9") == (9, 0)
+    assert "PACELINE_SEED: expected an integer" in run_echo(paceline, tmp_path, PACELINE_SEED="x").err
 
 
 def test_what_cannot_be_printed_is_not_done():

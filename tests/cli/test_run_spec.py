@@ -8,7 +8,7 @@ import tomli
 # Each key has a value here that is not the default of `train`, and not that of a script.
 SETTINGS = {
     "run.seed": 7, "run.dir": "elsewhere", "run.save_timeout": 11, "run.checkpoint_every": 12,
-    "run.checkpoint_every_samples": 13, "run.checkpoints": 3,
+    "run.checkpoint_every_samples": 13, "run.checkpoints": 3, "run.script_seed": 8,
     "data.name": "mnist", "data.path": "/data", "data.ignore": "id", "data.task": "regression",
     "data.validation": 0.25, "data.numeric": "a", "data.categorical": "b", "data.header": False, "data.separator": ";",
     "data.decimal": ",", "data.missing": "-", "data.max_categories": 5, "data.clip_outliers": False,
