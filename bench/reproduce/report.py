@@ -93,7 +93,6 @@ def page_sections(trials: Trials) -> dict[str, list[Block]]:
             tables.untuned(fashion),
             tables.gains_at_equal_time(first),
         ],
-        "Rivals": [tables.rivals(task, fashion)],
         "Low rank": low_rank(),
     }
     return blocks | {other.title: [digest(other, results)] for other, results in others}

@@ -14,7 +14,6 @@ from trainings import GUESSING, Results, Series
 
 Trials = dict[Task, Results]
 OUTCOME = ["best learning rate", "seconds", "final accuracy in %"]
-AT_DEADLINE = 3  # The column of a ranking that has the accuracy after a fixed time.
 
 
 class Table(NamedTuple):
@@ -181,20 +180,6 @@ def rankings(trials: Trials) -> list[Table]:
         for cluster in dict.fromkeys(setup.cluster for setup in results):
             found.append(ranking(task, results, cluster))
     return found
-
-
-def rivals(task: Task, results: Results) -> Table:
-    """Shows the accuracy after a fixed time, in one column for each cluster with rivals."""
-    clusters = dict.fromkeys(setup.cluster for setup in plan.RIVALS)
-    head, captions, columns = ["policy"], [], []
-    for cluster in clusters:
-        table = ranking(task, results, cluster)
-        head.append(f"{cluster.name}, {table.head[AT_DEADLINE]}")
-        captions.append(f"{cluster.name.capitalize()}: {cluster.description}.")
-        columns.append({row[0]: row[AT_DEADLINE] for row in table.rows})
-    policies = dict.fromkeys(policy for column in columns for policy in column)
-    rows = [[policy, *(column.get(policy, "") for column in columns)] for policy in policies]
-    return Table("\n".join(captions), head, rows)
 
 
 def grids(task: Task, results: Results) -> Table:

@@ -109,8 +109,8 @@ def test_the_rivals_are_compared_when_the_fastest_training_ends(load):
         return trainings.Series({}, 0.1, [trainings.Curve([0, seconds], [20, 80], 80)])
 
     results = {setup: series(100 if setup.policy == "asp" else 200) for setup in plan.RIVALS}
-    table = load("tables").rivals(plan.FASHION, results)
-    rows = {policy: cells for policy, *cells in table.rows}
-    assert table.head[1] == "one slow worker, % after 100 s"
-    assert rows["asp"] == ["80.0 (80.0 to 80.0)"] * 3 + [""]
-    assert rows[plan.RINGMASTER] == ["50.0 (50.0 to 50.0)"] * 3 + ["80.0 (80.0 to 80.0)"]
+    table = load("tables").ranking(plan.FASHION, results, plan.ONE_SLOW)
+    column = table.head.index("% after 100 s")
+    at_deadline = {row[0]: row[column] for row in table.rows}
+    assert at_deadline["asp"] == "80.0 (80.0 to 80.0)"
+    assert at_deadline[plan.RINGMASTER] == "50.0 (50.0 to 50.0)"
