@@ -188,13 +188,16 @@ void Training::apply(std::span<const sync::Apply> updates, protocol::Decide& dec
   std::vector<PendingPush> to_merge;
   for (const sync::Apply& update : updates) {
     std::vector<PendingPush> pushes = take_pushes(update, decide);
-    if (queue_.merges()) {
-      std::ranges::move(pushes, std::back_inserter(to_merge));
-      continue;
-    }
+    const bool merges = queue_.merges();
+    if (!merges)  // The updates follow the order of the batches.
+      std::ranges::sort(pushes, {}, [](const PendingPush& push) { return push.first.begin; });
     if (!guard_.is_synchronous()) assignment_->hold_back(pushes);
     do {
-      apply(std::move(pushes), decide);
+      if (merges) {
+        std::ranges::move(pushes, std::back_inserter(to_merge));
+      } else {
+        apply(std::move(pushes), decide);
+      }
       pushes = assignment_->take_complete();
     } while (!pushes.empty());
   }
@@ -230,7 +233,9 @@ void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide, 
   quarantine_.settled(pushes);
 }
 
+// Pushes that still wait come from the unstable weights, so they must be undone too.
 void Training::return_to_calm_weights(protocol::Decide& decide) {
+  for (PendingPush& push : assignment_->take_early()) apply({std::move(push)}, decide);
   decide.updates.push_back(guard_.restore());
   metrics_.set_progress(++version_, ledger_);
 }
@@ -701,6 +706,10 @@ void Training::tick(ExitCode failure) {
   if (ending_) return;
   take_over_from_late_workers();
   skip_stranded();
+  protocol::Decide decide;  // Pushes may have waited for a main worker that is gone.
+  for (auto due = assignment_->take_complete(); !due.empty(); due = assignment_->take_complete())
+    apply(std::move(due), decide);
+  publish(std::move(decide));
   go_on();
   if (auto advice = split_advice_.tick()) out_.log(core::Level::Warning, std::move(*advice));
   if (regrouping_) next_group_ = regrouping_->tick();

@@ -8,6 +8,9 @@
 #include <set>
 #include <utility>
 
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/json.h"
 #include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/coordinator/samples/part_planner.h"
 
@@ -202,7 +205,6 @@ class StepsOnDemand : public PartsOnDemand {
       : PartsOnDemand(roster, stats, ledger), slots_(slots) {}
 
   void hold_back(std::vector<PendingPush>& pushes) override {
-    std::ranges::sort(pushes, {}, [](const PendingPush& push) { return push.first.begin; });
     for (PendingPush& push : std::exchange(pushes, {})) held_.push_back(std::move(push));
   }
 
@@ -241,7 +243,7 @@ class StepsOnDemand : public PartsOnDemand {
 
 // The same for batches that can be divided. The PartPlanner gives the main worker one part of each
 // batch, as long as the run trusts that worker.
-class PlannedParts final : public StepsOnDemand {
+class PlannedParts : public StepsOnDemand {
  public:
   explicit PlannedParts(const AssignmentParts& parts)
       : StepsOnDemand(parts.roster, parts.slots, parts.stats, parts.ledger),
@@ -286,6 +288,60 @@ class PlannedParts final : public StepsOnDemand {
   const MainLoop& main_;
   PartPlanner planner_;
 };
+
+// A script may save its loader's position with its weights. These must then have no part of a later
+// batch, because a resume would train that part again. So the helpers still lead the main worker,
+// but their pushes wait on the servers until it has pushed its own part of their batch.
+class PartsInOrder final : public PlannedParts {
+ public:
+  explicit PartsInOrder(const AssignmentParts& parts)
+      : PlannedParts(parts), leases_(parts.leases), main_(parts.main) {}
+
+  void hold_back(std::vector<PendingPush>& pushes) override {
+    for (PendingPush& push : std::exchange(pushes, {})) early_.push_back(std::move(push));
+  }
+
+  std::vector<PendingPush> take_complete() override {
+    std::vector<PendingPush> due;
+    for (PendingPush& push : std::exchange(early_, {})) {
+      const bool waits = !push.trained.empty() && push.failed.empty() && is_early(push.first);
+      (waits ? early_ : due).push_back(std::move(push));
+    }
+    PlannedParts::hold_back(due);
+    return PlannedParts::take_complete();
+  }
+
+  std::vector<PendingPush> take_early() override { return std::exchange(early_, {}); }
+
+  // A helper must go on if the main worker waits for its part.
+  bool must_wait(WorkerId worker) const override {
+    if (worker == main_.worker()) return PlannedParts::must_wait(worker);
+    const auto is_own = [&](const PendingPush& push) { return push.id.worker == worker; };
+    const auto is_awaited = [&](const Batch& part) { return batch_of(part) <= main_.next_batch(); };
+    return std::ranges::count_if(early_, is_own) >= kMaxEarlyPushes &&
+           std::ranges::none_of(leases_[worker].samples.batches(), is_awaited);
+  }
+
+ private:
+  // Of one helper. Each costs the servers the memory of a gradient, and is staler than the last.
+  static constexpr std::ptrdiff_t kMaxEarlyPushes = 2;
+
+  std::uint64_t batch_of(const Batch& part) const { return part.begin / step_size(); }
+  // A successor of the main worker may have no part of a batch that its predecessor has begun.
+  bool is_early(const Batch& part) const {
+    const bool is_main_first = main_.worker() == WorkerId{0} && main_.is_trusted();
+    return is_main_first && batch_of(part) >= main_.next_batch();
+  }
+
+  const Leases& leases_;
+  const MainLoop& main_;
+  std::vector<PendingPush> early_;
+};
+
+bool has_position(const std::string& start) {
+  const auto said = parse_json_or_null(start, kPeerJson);
+  return said.contains("has_position") && said["has_position"] == true;
+}
 
 // BSP makes the steps of one machine only if each update has exactly one batch. But its barrier
 // may come before that, when a worker leaves, fails or sends corrupt gradients. The other pushes
@@ -470,6 +526,8 @@ std::unique_ptr<Assignment> make_assignment(const AssignmentParts& parts,
   }
   const bool is_script = options.stream_unit == StreamUnit::Batches;
   if (is_script && strategy.policy().is_asynchronous()) {
+    if (split.is_split() && has_position(roster.start()))
+      return std::make_unique<PartsInOrder>(parts);
     if (split.is_split()) return std::make_unique<PlannedParts>(parts);
     return std::make_unique<StepsOnDemand>(roster, slots, stats, ledger);
   }

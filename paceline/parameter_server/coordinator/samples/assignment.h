@@ -93,6 +93,8 @@ class Assignment {
   // such update that is ready, or nothing.
   virtual void hold_back(std::vector<PendingPush>&) {}
   virtual std::vector<PendingPush> take_complete() { return {}; }
+  // Returns the pushes that wait for the main script, and ends their wait.
+  virtual std::vector<PendingPush> take_early() { return {}; }
 
   // Both take the complete pushes of one update, in the update's order.
   virtual Weights weigh(std::span<const PendingPush> pushes) const = 0;
