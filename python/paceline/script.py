@@ -24,21 +24,20 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Literal, SupportsFloat, TypeVar
 
 import torch
-from torch.utils.data import DataLoader
 from torch.utils.hooks import RemovableHandle
 
 from paceline._adapters import accelerator, hub, saved_steps, trackers
+from paceline._adapters.counted_steps import CountedStepLoop
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop, shares_micro_batches
 from paceline._agreement import data_set
 from paceline._base import advice, environment, saved_files, saved_folders, saving, versions
 from paceline._base.arguments import checked_count
+from paceline._data import sources
 from paceline._data.generators import offset_seeds
-from paceline._data.order import can_share
 from paceline._data.partitions import checked_partitions, concatenation
-from paceline._data.prefetcher import is_prefetcher, loader_inside
-from paceline._data.stream import is_reading, is_stream
+from paceline._data.stream import is_reading
 from paceline._data.totals import add, measure
 from paceline._patches import old_files
 from paceline._state.tensors import parameters_of
@@ -166,9 +165,12 @@ def prepare(
     Parameters
     ----------
     *objects
-        The model (or several), the `DataLoader` of the training set, the optimizers, the learning-rate schedulers and
-        the `GradScaler`, in any order. Of several loaders only the first is shared between the workers. The others
-        stay whole.
+        The model (or several), the training batches, the optimizers, the learning-rate schedulers and the
+        `GradScaler`, in any order. Of several loaders only the first is shared between the workers. The others stay
+        whole.
+
+        The batches come from a `DataLoader`, or from any other iterable or generator. Every worker reads all of such
+        an iterable, and gets its rows of each batch. Take them from the object that this call returns.
 
         A script that draws its own data gives no loader, and asks `batch_size` for its part. If it has several
         optimizers, list them in the order of their steps. The global generators of PyTorch, NumPy and Python differ
@@ -196,7 +198,7 @@ def prepare(
     Returns
     -------
     tuple or object
-        The same objects in the same order, or a single one by itself.
+        The same objects in the same order, or a single one by itself. An iterable that is no loader gets a stand-in.
 
     Raises
     ------
@@ -246,6 +248,8 @@ def prepare(
         raise InvalidArgument(
             "a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out"
         )
+    if in_run() or accumulation > 1:
+        objects = sources.with_stand_in(objects)
     if in_run():
         options: dict[str, Any] = {"split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
@@ -288,19 +292,13 @@ def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
     session = current()
     resume.check_variables(session.setup)
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
-    loaders = _loaders_in(objects)
+    loaders = sources.among(objects)
     session.add(*(component for component in objects if all(component is not loader for loader in loaders)))
     fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
     if not session.components.models:
         raise InvalidArgument("paceline.prepare() got no model", fix)
-    inner = loader_inside(loaders[0]) if loaders else None
-    if loaders and (can_share(loaders[0]) or is_stream(inner) or (can_share(inner) and is_prefetcher(loaders[0]))):
-        _script.loop = _share_loader(loaders[0], accumulation)
-    elif can_share(inner):
-        raise InvalidArgument(
-            f"the run cannot tell which batch of a {type(loaders[0]).__name__} the script trains",
-            "give paceline.prepare() the DataLoader inside, and loop over that loader",
-        )
+    if source := sources.choose(loaders[0]) if loaders else None:
+        _script.loop = _share_loader(source, accumulation)
     elif not session.components.optimizers:
         if loaders:
             raise InvalidArgument("the workers cannot share this loader, and paceline.prepare() got no optimizer", fix)
@@ -313,41 +311,37 @@ def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
         resume.load_weights(session.setup, session.components.models, session.components.optimizers)
 
 
-def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
+def _share_loader(source: sources.Source, accumulation: int) -> LoaderLoop:
     """Chooses how the workers divide a step. The run must know that before the loop begins.
 
     Take two equal workers, and a step of 4 micro-batches with 8 samples each. With `LoaderLoop` each worker runs 4
     iterations of 4 samples, so a counter in the loop stays right. With `MicroBatchLoop` each worker trains 2 whole
     micro-batches.
     """
-    session = current()
+    session, setup, loader = current(), current().setup, source.iterable
+    if source.has_rows and accumulation == 1 and setup.settings.policy:
+        return CountedStepLoop(session, source)
     is_accelerated = hasattr(loader, "gradient_state")
     leaves_windows_to_accelerate = is_accelerated and loader.gradient_state.num_steps > 1
     if leaves_windows_to_accelerate:
         accumulation = loader.gradient_state.num_steps
-    divides_micro_batches = shares_micro_batches(session.setup, loader, accumulation)
+    divides_micro_batches = shares_micro_batches(setup, source, accumulation)
     if is_accelerated:
         versions.require("accelerate")
         has_micro_batches = divides_micro_batches and leaves_windows_to_accelerate
         accelerator.patch_accumulation(sys.modules["accelerate"].Accelerator, has_micro_batches)
-    return (MicroBatchLoop if divides_micro_batches else LoaderLoop)(session, loader, accumulation)
+    return (MicroBatchLoop if divides_micro_batches else LoaderLoop)(session, source, accumulation)
 
 
 def _count_micro_batches(objects: tuple[object, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
     if accumulation == 1 or isinstance(_script.loop, LoaderLoop):
         return None
-    if loaders := _loaders_in(objects):
-        return BatchWindow(loaders[0], accumulation)
+    if loaders := sources.among(objects):
+        return BatchWindow(sources.looped_over(loaders[0]), accumulation)
     return BackwardWindow(
         (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()),
         accumulation,
     )
-
-
-def _loaders_in(objects: tuple[object, ...]) -> list[Any]:
-    return [
-        component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None
-    ]
 
 
 def Optimizer(

@@ -100,6 +100,7 @@ class FakeRun:
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.flags, self.suits_servers, self.suits_merges = {}, {}, True, True
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
+        self.inputs = None
         self.inboxes = collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
         self.shares_evaluations = False
@@ -306,6 +307,12 @@ class FakeBackend:
     def take_evaluations(self):
         return [states.load(states.unpack(message)) for message in self.run.inboxes.pop(self.rank, [])]
 
+    def share_inputs(self, checksum):
+        self.run.inputs = checksum
+
+    def main_inputs(self):
+        return self.run.inputs
+
     def share_decisions(self):
         self.run.decisions = self.replica.decisions
 
@@ -409,6 +416,12 @@ class SparseBackend:
 
     def share_decisions(self):
         pass
+
+    def share_inputs(self, checksum):
+        pass
+
+    def main_inputs(self):
+        return None
 
     def report(self, effect, kind, text, number=0):
         self.findings.setdefault((effect, kind), text)

@@ -12,6 +12,7 @@ from paceline._agreement import data_set, derived, facts
 from paceline._base.environment import Settings
 from paceline._data.classes import classes_of
 from paceline._data.partitions import PartitionedDataset, PartitionedOrder
+from paceline._data.sources import of_loader
 from paceline._step.setup import Setup
 from paceline.errors import InvalidArgument
 from torch.utils import data
@@ -91,7 +92,7 @@ def test_the_hosts_divide_each_batch_and_an_epoch_has_each_sample_once():
 def test_the_stream_replaces_no_sampler_that_chooses_samples(make_loader, words):
     whole = holding("a")
     with pytest.raises(InvalidArgument, match=words):
-        Setup(Settings(policy="bsp"), partitioned=whole).with_loader(make_loader(whole), 1, True, None)
+        Setup(Settings(policy="bsp"), partitioned=whole).with_source(of_loader(make_loader(whole)), 1, True, None)
 
 
 @pytest.mark.parametrize("policy, code", [("", ""), ("elastic_bsp", ""), ("bsp", "crc:s=1"), ("bsp", "lowrank(frc)")])

@@ -173,6 +173,9 @@ def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch)
 
 def test_a_wrapper_that_reads_ahead_gives_whole_batches():
     class Ahead:
+        def __init__(self):
+            self.loader = DataLoader(Endless())
+
         def __iter__(self):
             return iter([batch.tolist() for batch in itertools.islice(DataLoader(range(12), 2), 5)])
 

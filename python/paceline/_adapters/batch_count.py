@@ -31,8 +31,9 @@ class BatchCount:
         self._steps_at_end: bool | None = None
         self._steps_past_end: bool | None = None
 
-    def begin_epoch(self) -> None:
-        self._count = 0
+    def begin_epoch(self, skipped: int = 0) -> None:
+        """`skipped` counts the epoch's batches before the script's own checkpoint."""
+        self._count = skipped
 
     def add(self, has_stepped: bool) -> None:
         """The script has run its loop's body once."""

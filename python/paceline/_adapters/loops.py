@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import contextlib
 import operator
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 import torch
 from torch.optim import Optimizer
-from torch.utils.data import DataLoader
 
 from paceline import _patches
 from paceline._adapters.batch_count import BatchCount
+from paceline._adapters.position import LoaderPosition
+from paceline._adapters.same_inputs import SameInputsWatch
+from paceline._adapters.stand_in import StandInWatch
 from paceline._agreement.batching import ask_run
 from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.process import logger, warn_once
-from paceline._data import stream
+from paceline._data import sources
 from paceline._data.division import Division, Iteration
 from paceline._data.order import Order
-from paceline._data.prefetcher import Prefetcher, loader_inside
+from paceline._data.sources import Source
 from paceline._step.session import Session
 from paceline._step.step import Step
 from paceline._step.window import Kind, Window
@@ -98,8 +100,13 @@ def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int],
 class LoaderLoop:
     """Follows `for batch in loader`. A window ends when the script asks for the batch after it, or leaves the loop."""
 
-    def __init__(self, session: Session, loader: Any, accumulation: int, keeps_iterations: bool = True) -> None:
-        self._session = session
+    def __init__(self, session: Session, batches: Any, accumulation: int, keeps_iterations: bool = True) -> None:
+        """`batches` is a `Source`, or a loader that has one."""
+        source = batches if isinstance(batches, Source) else sources.choose(batches)
+        assert source, "the workers cannot share this loader"
+        loader = source.iterable
+        self._session, self._source = session, source
+        self._resumed_batches = 0  # Batches of the present epoch before the script's own checkpoint.
         self._loop: object = None  # Token of the newest loop. Python may close an older loop late.
         self._first_window: Window | None = None
         self._next_epoch: int | None = None
@@ -108,14 +115,11 @@ class LoaderLoop:
         self._error: BaseException | None = None  # Error for the next loop to raise.
         session.configure(has_own_loop=True)
         session.cleanup.callback(setattr, self, "_loop", None)
-        inner = getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
-        shared = inner if isinstance(inner, DataLoader) else loader_inside(inner)
-        if shared is None or (shared is not inner and stream.is_stream(shared)):
-            shared = stream.wrapped(inner)
-        elif shared is not inner:
-            session.configure(prefetcher=Prefetcher(inner))
-        session.use_loader(shared, accumulation, keeps_iterations)
-        if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
+        session.use_source(source, accumulation, keeps_iterations)
+        self._position = LoaderPosition(session, source)
+        stand_in = StandInWatch(session, source) if source.has_rows else None
+        is_accelerated = hasattr(loader, "base_dataloader") and not stand_in
+        if not stand_in and (skipped := getattr(loader, "skip_batches", 0)):  # Accelerate's loader resumes a stream.
             if skipped % accumulation:
                 raise InvalidArgument(
                     f"the loader skips {skipped} batches, which ends inside a step",
@@ -123,7 +127,7 @@ class LoaderLoop:
                 )
             index = skipped // accumulation
             session.start_at(max(index, session.progress.step), epoch=0, index=index)
-        if inner is loader and isinstance(session.setup.order, Order):
+        if not is_accelerated and isinstance(session.setup.order, Order):
             session.setup.order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
@@ -138,7 +142,11 @@ class LoaderLoop:
         whole = type(loader).__iter__
 
         def parts() -> Iterator[object]:
-            return self._batches() if inner is loader else self._accelerated_batches(loader)
+            if self._position.is_used_up():
+                return whole(loader)  # type: ignore[no-any-return]
+            if stand_in:
+                return stand_in.follow(self._batches())
+            return self._accelerated_batches(loader) if is_accelerated else self._batches()
 
         # Without gradients the script evaluates on its training data, and needs all of it.
         undo = _patches.LOADER.override(
@@ -152,7 +160,7 @@ class LoaderLoop:
         watch = _UntrainedLoopWatch(session)
         try:
             for window in self._windows():
-                for iteration in window.iterations:
+                for iteration in self._iterations(window):
                     batch = session.read(iteration)
                     step = self._begin_iteration(iteration)
                     yield batch
@@ -162,6 +170,7 @@ class LoaderLoop:
                     watch.add(step, iteration)
                     self._end_iteration(step)
             watch.end(is_early=False)
+            self._position.has_ended = True
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a window that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
@@ -173,9 +182,12 @@ class LoaderLoop:
                     self._error = error
             raise
 
+    def _iterations(self, window: Window) -> Iterable[Iteration]:
+        return window.iterations
+
     def _windows(self) -> Iterator[Window]:
         session, window = self._session, self._begin()
-        self._count.begin_epoch()
+        self._count.begin_epoch(self._resumed_batches)
         if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
             text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
             session.backend.report(Effect.WAITS, "prefetcher", text)
@@ -216,15 +228,20 @@ class LoaderLoop:
             self._error = None
             raise error
         epoch, self._next_epoch = self._next_epoch if epoch is None else epoch, None
+        resumed_batches = self._position.begin_loop()
         if not self._is_peeking() or epoch not in (None, session.cursor.epoch):
+            self._resumed_batches = resumed_batches
             if not session.cursor.awaited or epoch != session.cursor.epoch:
                 session.begin_epoch(epoch)
-            self._first_window = session.next_window(or_dummy=True)
+            self._first_window = self._open_epoch()
         elif session.step:
             session.step.take_savepoint()
             if session.setup.stream:
                 session.setup.stream.note_other_loop()
         return self._first_window
+
+    def _open_epoch(self) -> Window | None:
+        return self._session.next_window(or_dummy=True)
 
     def _is_peeking(self) -> bool:
         """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
@@ -292,8 +309,15 @@ class LoaderLoop:
     def enter(self, epoch: int) -> int:
         """Returns the first epoch from `epoch` on that the run has not left. The next loop trains it."""
         session = self._session
+        if self._source.iterator is not None:
+            raise InvalidArgument(
+                "paceline.epochs() cannot tell where an epoch of an iterator ends",
+                "loop `while paceline.steps() < N`, or prepare an object that has __iter__ and no __next__",
+            )
         if not session.has_joined:
             session.configure(uses_run_epochs=True)
+        if self._position.is_used_up():
+            return epoch
         # Joining reads from a stream, which the script may have to set up first.
         if not session.has_joined and isinstance(session.setup.order, Order):
             session.setup.order.expect_set_epoch(epoch)
@@ -349,6 +373,7 @@ class OwnDataLoop:
         self._session = session
         self._is_stale = False  # Whether the gradient belongs to a model that the run has replaced.
         self._first_epoch: int | None = None
+        self._inputs = SameInputsWatch(session)
         session.configure(division=Division(accumulation=accumulation), has_own_loop=True)
         session.watch_updates(self._on_update)
 
@@ -409,6 +434,7 @@ class OwnDataLoop:
             session.recorder.follow_step(False)
             assert session.step
             session.step.complete_backward()  # The next batch has its own mean.
+            self._inputs.begin_batch()
         assert session.window
         division = session.setup.division
         size = sum(
@@ -427,6 +453,7 @@ class OwnDataLoop:
             self._begin_iteration(session.dummy_window())
         if is_after and optimizer is session.components.optimizers[-1]:
             if not self._is_stale:
+                self._inputs.end_step()
                 self._next_window()
                 session.recorder.follow_step(True)
             self._is_stale = False
@@ -437,7 +464,7 @@ class OwnDataLoop:
         if session.settings.rank == 0 and not session.setup.division.batch_size:
             logger.warning(
                 "paceline: no loader is shared, so the run cannot divide a batch. "
-                "To allow that, draw paceline.batch_size(n) samples. "
+                "To allow that, give paceline.prepare() the batches, or draw paceline.batch_size(n) samples. "
                 "The global random generators differ between the workers. Add paceline.rank() to the seed of others"
             )
         session.begin_epoch(self._first_epoch)

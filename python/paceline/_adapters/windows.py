@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator
 
 import torch
 from torch.optim import Optimizer
-from torch.utils.data import DataLoader
 
 from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
@@ -18,7 +17,7 @@ from paceline._agreement.batching import ask_division
 from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._data.division import Iteration
-from paceline._data.prefetcher import loader_inside
+from paceline._data.sources import Source
 from paceline._data.stream import is_stream
 from paceline._step.session import Session
 from paceline._step.setup import Setup
@@ -26,7 +25,7 @@ from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
 
-def shares_micro_batches(setup: Setup, loader: object, accumulation: int) -> bool:
+def shares_micro_batches(setup: Setup, source: Source, accumulation: int) -> bool:
     """Says whether each worker gets only some batches of a step. Otherwise it gets a part of each batch.
 
     A loop that may count its batches needs a part of each, unless its user accepts a wrong count.
@@ -39,10 +38,10 @@ def shares_micro_batches(setup: Setup, loader: object, accumulation: int) -> boo
         return before
     if not setup.depends_on_iteration_count:
         return True
-    inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
-    batch_size = getattr(getattr(inner, "batch_sampler", None), "batch_size", None)
+    # The batches of an iterable have no known size yet.
+    may_have_one_sample = source.has_rows or getattr(source.loader.batch_sampler, "batch_size", None) == 1
     is_accepted = "counter" in settings.accepted_topics and not settings.exact
-    return is_accepted and (batch_size == 1 or setup.keeps_batches_whole)
+    return is_accepted and (may_have_one_sample or setup.keeps_batches_whole)
 
 
 class _KeptGradient:
@@ -74,7 +73,7 @@ class MicroBatchLoop(LoaderLoop):
     answer.
     """
 
-    def __init__(self, session: Session, loader: Iterable[object], accumulation: int) -> None:
+    def __init__(self, session: Session, loader: Source | Iterable[object], accumulation: int) -> None:
         super().__init__(session, loader, accumulation, keeps_iterations=False)
         self._kept_gradient: _KeptGradient | None = None
         session.cleanup.callback(self._watch_gradient, None)

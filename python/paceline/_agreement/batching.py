@@ -68,14 +68,16 @@ class Batching:
         return cls(values["batch_size"], values["accumulation"], values["length"], values.get("origin"))
 
 
-def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | None, int]:
+def ask_run(
+    settings: Settings, training: int, waits: bool, needs_checkpoint: bool = False
+) -> tuple[Batching | None, int]:
     """Returns the batching of the run's first worker, and how many samples this worker's memory holds at once, or 0.
 
     With `waits`, a worker of another machine waits for the first worker, at most until the run gives up its start. A
     worker of the first machine may be the first worker itself. It waits only if it needs the length of a checkpoint's
-    epochs, because it may have other data.
+    epochs, because it may have other data, or if the caller `needs_checkpoint` for its batching.
     """
-    needs_checkpoint = waits and settings.is_resumed and "data" in settings.accepted_topics
+    needs_checkpoint = waits and settings.is_resumed and (needs_checkpoint or "data" in settings.accepted_topics)
     status = _await_batching(settings, waits, needs_checkpoint)
     limits = (worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank)
     return _batching_in(status, training), next(limits, None) or 0

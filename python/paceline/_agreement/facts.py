@@ -34,6 +34,7 @@ from paceline import _compat
 from paceline._agreement import samples
 from paceline._data.classes import classes_of
 from paceline._data.partitions import PartitionedDataset
+from paceline._data.stateful import StatefulStream
 from paceline._data.stream import Stream
 from paceline._state import instances
 from paceline._state.components import Components
@@ -114,11 +115,13 @@ def of_stream(stream: Stream, step: int = 0) -> list[Fact]:
         first, second = ([samples.describe(sample) for sample in read] for read in stream.first_samples())
     random = {key for one, other in zip(first, second) for key in one if one[key] != other.get(key)}
     found = [Fact("data", "the num_workers that decides the order of the stream", str(stream.processes))]
+    if isinstance(stream, StatefulStream):
+        found.append(Fact("data", "the batch at which the loader's own state resumes", str(stream.first_batch)))
     for number, parts in enumerate(first):
         for key, content in parts.items():
             if key not in random:
                 is_sure = not random or len(first) >= 8  # In a few random samples, a label may be equal by chance.
-                name = f"sample {number}{key} of {label} (which must not be sharded)"
+                name = f"sample {number}{key} of {label} (which {stream.requirement})"
                 found.append(Fact("data", name, *content.fields, is_decisive=is_sure))
             elif number == 0:
                 found.append(

@@ -310,6 +310,12 @@ class _CommonBackend(Protocol):
     def send_sketch(self, sketch: Sketch) -> None:
         """Answers a task of an `Audit`."""
 
+    def share_inputs(self, checksum: int) -> None:
+        """Sends the other workers a checksum of what the main script has drawn without a loader. It may get lost."""
+
+    def main_inputs(self) -> int | None:
+        """Returns that checksum if it has arrived. It does not wait."""
+
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""
 
@@ -357,6 +363,9 @@ class ServerBackend(_CommonBackend, Protocol):
     """
 
     replicates: Literal[False]
+
+    def count_dry_run(self) -> bool:
+        """Returns False unless an audit comes next. The worker then leaves out a step for one more run of its loop."""
 
     @property
     def result(self) -> ResultChannel:

@@ -76,6 +76,8 @@ class Seeds:
     they agree on `_RESEEDED` plus that seed instead.
     """
 
+    has_position = False  # Whether the script can save its position in the data, and resume from it.
+
     def __init__(self, loader: DataLoader[object]) -> None:
         self.foreign_seeds = 0
         self.run_seed: int | None = None  # Seed that alone decides each epoch's order, if it is set.
@@ -225,9 +227,7 @@ class Order(Seeds):
         epoch, foreign_seeds = drawn.key
         self.skip_seeds(foreign_seeds)
         self._set_epoch(epoch, self._script_epochs[0] if self._script_epochs else epoch + self._epoch_shift)
-        iterator = iter(self._sampler)
-        if self._draws_seed:
-            _draw_seed(self._generator)
+        iterator = self._iterate(epoch, self._draws_seed)
         yield from itertools.islice(iterator, self._max_batches or len(drawn.batches) + 1)
         if self._max_batches and self._limit > self._max_batches:
             next(iterator, None)
@@ -330,9 +330,9 @@ class Order(Seeds):
                 before, helpers = own.read(), own.read_helpers()
                 unused = Generators().digest()
                 unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
-                iterator = iter(self._sampler)
-                if self._draws_seed if epoch <= first else self._draws_seed_again:
-                    _draw_seed(self._generator)
+                draws_seed = self._draws_seed if epoch <= first else self._draws_seed_again
+                iterator = self._iterate(epoch, draws_seed)
+                if draws_seed:
                     _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
                 self.shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
@@ -356,6 +356,13 @@ class Order(Seeds):
                 following = {place: after for place, after in enumerate(states) if place in self._shared[epoch]}
                 self._shared = {first: self._shared[first], epoch: self._shared[epoch], epoch + 1: following}
         return self._drawn.batches
+
+    def _iterate(self, epoch: int, draws_seed: bool) -> Iterator[object]:
+        """Begins a loop over the sampler, with the draws that the loader makes there."""
+        iterator: Iterator[object] = iter(self._sampler)
+        if draws_seed:
+            _draw_seed(self._generator)
+        return iterator
 
     def _read(self, iterator: Iterator[object]) -> list[object]:
         bound = _ENDLESS_FACTOR * self._own_length

@@ -78,7 +78,7 @@ class Processes:
     """Keeps one set of processes for all loops over a stream. `loader` is a private copy of the script's loader."""
 
     def __init__(self, loader: DataLoader[object], persistence: Persistence) -> None:
-        self._loader, self._persistence = loader, persistence
+        self.loader, self._persistence = loader, persistence
         self._open: Iterator[object] = iter(())
         self._batches = 0  # Batches read in all loops.
         self.loops = 0  # Loops begun.
@@ -88,7 +88,7 @@ class Processes:
         if not self.loops:
             self._persistence.note_start()
         self.loops += 1
-        self._open = iter(self._loader)
+        self._open = iter(self.loader)
         return self
 
     def __next__(self) -> Any:

@@ -14,7 +14,7 @@ import itertools
 import pickle
 import secrets
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import torch
@@ -35,10 +35,9 @@ from paceline.errors import InvalidArgument
 # again.
 _MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
 _MAX_EPOCHS = 3  # Epochs that a worker can read again.
-_COMPARED = 8  # Samples that the workers compare.
 _MAX_LIST = 10**5  # A longer list of a data set holds data, and not the order of its files.
 
-_Batch = list[bytes | tuple[object]]  # Each sample is pickled, or is in a tuple if pickling has failed.
+Batch = list[Any]  # Each sample is pickled, or is in a tuple if pickling has failed.
 _Values = dict[str, int | list[int]]  # A data set's counters, and the permutations of its lists.
 
 _thread = threading.local()  # A loader's forked processes inherit it.
@@ -83,12 +82,12 @@ class _Pickler(pickle.Pickler):
             return obj.detach().clone().__reduce_ex__(4)  # A view would bring its whole storage.
 
 
-def _pack(samples: list[object]) -> _Batch:
+def _pack(samples: list[object]) -> Batch:
     """Pickles each sample.
 
     So a stream may reuse its buffers, `collate_fn` may change a sample, and no sample holds shared memory.
     """
-    packed: _Batch = []
+    packed: Batch = []
     for sample in samples:
         try:
             _Pickler(file := io.BytesIO(), 4).dump(sample)
@@ -98,7 +97,7 @@ def _pack(samples: list[object]) -> _Batch:
     return packed
 
 
-def _unpack(samples: _Batch) -> list[object]:
+def _unpack(samples: Batch) -> list[object]:
     # This worker has pickled them itself.
     return [pickle.loads(packed) if isinstance(packed, bytes) else packed[0] for packed in samples]
 
@@ -116,7 +115,9 @@ class _Attributes:
         }
 
     def numbers(self, dataset: object) -> _Values:
-        return {name: value for name, value in getattr(dataset, "__dict__", {}).items() if type(value) is int}
+        """Includes the numbers of the class, which stand in until the data set sets the attribute."""
+        own = vars(type(dataset)) | vars(dataset) if hasattr(dataset, "__dict__") else {}
+        return {name: value for name, value in own.items() if type(value) is int}
 
     def read(self, dataset: object) -> _Values:
         """Returns the numbers, and each list as a permutation, because paths differ between machines."""
@@ -139,15 +140,15 @@ class _Attributes:
                     vars(dataset)[name] = wanted
 
 
-class _Window(NamedTuple):
-    batches: list[_Batch]
+class Window(NamedTuple):
+    batches: list[Batch]
     size: int  # bytes
     states: list[GeneratorState]  # Generator states after the window.
     numbers: _Values  # The data set's numbers after the window.
 
 
 @dataclasses.dataclass
-class _Epoch:
+class Epoch:
     """Has all that a worker needs to read one loop over the stream from its beginning."""
 
     token: int  # Identifier, equal on two workers that have come here in the same way.
@@ -167,25 +168,31 @@ class _Epoch:
 
 
 @dataclasses.dataclass
-class _Cursor:
+class Cursor:
     """Reads one epoch forwards."""
 
     key: tuple[int, int]
     dataset: Dataset[object]
-    batches: Iterator[_Batch] | None
+    batches: Iterator[Batch] | None
     states: list[GeneratorState]
     count: int = 0  # Windows read.
-    windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # The latest windows.
+    windows: collections.deque[Window] = dataclasses.field(default_factory=collections.deque)  # The latest windows.
     size: int = 0
-    first: list[_Batch] | None = None  # Batches of the first window, until `has_same_start` has compared them.
+    first: list[Batch] | None = None  # Batches of the first window, until `has_same_start` has compared them.
 
-    def keep(self, window: _Window) -> None:
+    def keep(self, window: Window) -> None:
         if not self.count:
             self.first = window.batches
         self.windows.append(window)
         self.count, self.size = self.count + 1, self.size + window.size
         while len(self.windows) > _MAX_WINDOWS or (self.size > _MAX_BYTES and len(self.windows) > _MIN_WINDOWS):
             self.size -= self.windows.popleft().size
+
+    def restart(self, batches: list[Batch]) -> None:
+        """Forgets the windows, and gives these batches again before the unread ones."""
+        self.batches = itertools.chain(batches, self.batches or ())
+        self.count, self.size = 0, 0
+        self.windows.clear()
 
     def can_reach(self, key: tuple[int, int], index: int) -> bool:
         return (
@@ -213,6 +220,9 @@ class Stream(Seeds):
 
     depth = 0  # It needs no guess of the steps that follow.
 
+    compared_samples = 8
+    requirement = "must not be sharded"  # What the user must know if the workers' first samples differ.
+
     has_lost_samples = False  # Whether the run has asked for batches that the stream cannot give again.
 
     def __init__(self, loader: DataLoader[object], accumulation: int = 1, limit: int | None = None) -> None:
@@ -231,11 +241,11 @@ class Stream(Seeds):
         self._limit = limit or ENDLESS
         self._generators = Generators(loader, loader.dataset)
         self._attributes = _Attributes(loader.dataset)
-        self._epochs = collections.deque([_Epoch(0, [])], _MAX_EPOCHS)
-        self._cursor: _Cursor | None = None
-        self._replay: _Cursor | None = None  # Cursor for the windows that `_cursor` has left behind.
-        self._probes: list[_Batch] = []  # First batches of two reads with a fixed seed.
-        self._consumed: list[_Batch] = []  # Batches that the probes took from a stream that can be read only once.
+        self._epochs = collections.deque([Epoch(0, [])], _MAX_EPOCHS)
+        self._cursor: Cursor | None = None
+        self._replay: Cursor | None = None  # Cursor for the windows that `_cursor` has left behind.
+        self._probes: list[Batch] = []  # First batches of two reads with a fixed seed.
+        self._consumed: list[Batch] = []  # Batches that the probes took from a stream that can be read only once.
         self._kept: Processes | None = None  # Persistent processes that `_cursor` reads from.
         self.persistence = persistence_of(
             loader_inside(loader.dataset.source) if isinstance(loader.dataset, _Batches) else loader
@@ -260,18 +270,10 @@ class Stream(Seeds):
 
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now, and reads the first batch for dummy steps and for `first_samples`."""
-        self._epochs[-1] = _Epoch(secrets.randbits(56), self._generators.states())
+        self._epochs[-1] = Epoch(secrets.randbits(56), self._generators.states())
         if take_over(self._original):
             self.note_other_loop()
-        samplers = [self._loader.sampler, self._loader.batch_sampler]
-        own = [
-            candidate
-            for owner in (self._loader.dataset, *samplers)
-            for candidate in (owner, *getattr(owner, "__dict__", {}).values())
-        ]
-        may_run_dry = any(
-            isinstance(candidate, Iterator) or hasattr(type(candidate), "get_nowait") for candidate in own
-        )
+        may_run_dry = self._may_run_dry()
         probes = self._probes = self._probe() + self._probe()
         if not probes:
             raise InvalidArgument("the loader's stream gives no batch", "check its files, and drop_last")
@@ -288,12 +290,12 @@ class Stream(Seeds):
 
     def first_samples(self) -> list[list[object]]:
         """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
-        return [_unpack(probe[:_COMPARED]) for probe in (self._probes[0], self._probes[-1])]
+        return [_unpack(probe[: self.compared_samples]) for probe in (self._probes[0], self._probes[-1])]
 
-    def any_batch(self, epoch: int) -> _Batch:
+    def any_batch(self, epoch: int) -> Batch:
         return self._probes[0]
 
-    def window(self, index: int) -> list[_Batch]:
+    def window(self, index: int) -> list[Batch]:
         """Returns the batches of a step of the epoch, and none after its end.
 
         A negative index names a step of an earlier epoch.
@@ -307,11 +309,15 @@ class Stream(Seeds):
                 return window.batches[:left] if window else []
         return []
 
-    def read(self, batch: _Batch, expected: object = None) -> Any:
+    def read_ahead(self, index: int) -> None:
+        """The step before this one begins. The adapters must know whether that is the epoch's last."""
+        self.window(index)
+
+    def read(self, batch: Batch, expected: object = None) -> Any:
         """Collates a batch of `window`, or a part of one."""
         return self._loader.collate_fn(_unpack(batch)) if self.batch_size else _unpack(batch)[0]
 
-    def scan(self, samples: _Batch) -> list[contrast.Traits]:
+    def scan(self, samples: Batch) -> list[contrast.Traits]:
         return contrast.scan(_unpack([sample])[0] for sample in samples)
 
     def end_epoch(self) -> None:
@@ -371,9 +377,7 @@ class Stream(Seeds):
         if self._cursor:
             self._cursor.batches = None
         self._cursor, self._replay, epoch.steps = None, self._cursor, steps
-        following = _Epoch(
-            mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing
-        )
+        following = Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing)
         following.earlier_batches = (
             epoch.earlier_batches + epoch.skipped * self.accumulation + min(steps * self.accumulation, self.length)
         )
@@ -403,7 +407,7 @@ class Stream(Seeds):
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
         own = self._epochs[-1]
-        self._epochs = collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
+        self._epochs = collections.deque((Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
         self.shuffles |= bool(received.get("shuffles"))
         self._attributes.changed |= set(map(str, received["changed"]))
@@ -419,7 +423,7 @@ class Stream(Seeds):
 
     # ---- private ----
 
-    def _find(self, epoch: _Epoch, index: int) -> _Window | None:
+    def _find(self, epoch: Epoch, index: int) -> Window | None:
         if index * self.accumulation >= epoch.length:
             return None
         key = epoch.token, epoch.foreign_seeds
@@ -428,34 +432,46 @@ class Stream(Seeds):
             self._cursor = self._open(epoch, self._loader.dataset, self._kept)
         if self._cursor and self._cursor.can_reach(key, index):
             return self._reach(self._cursor, epoch, index)
-        if self._consumed:
-            self.has_lost_samples = True
-            logger.warning(
-                "paceline: some samples of a lost worker are not trained, because the stream cannot be read again"
-            )
+        if not self._can_read_again():
+            self._lose_samples()
             return None
         with self._labelled(epoch.label):
             if not (self._replay and self._replay.can_reach(key, index)):
                 self._replay = self._open(epoch, copy.copy(self._loader.dataset), self._processes_for(epoch, None))
             return self._reach(self._replay, epoch, index)
 
-    def _processes_for(self, epoch: _Epoch, kept: Processes | None) -> Processes | None:
+    def _may_run_dry(self) -> bool:
+        """Says whether the stream keeps an iterator or a queue, so that a second loop may go on after the first."""
+        owners = self._loader.dataset, self._loader.sampler, self._loader.batch_sampler
+        own = [candidate for owner in owners for candidate in (owner, *getattr(owner, "__dict__", {}).values())]
+        return any(isinstance(candidate, Iterator) or hasattr(type(candidate), "get_nowait") for candidate in own)
+
+    def _can_read_again(self) -> bool:
+        return not self._consumed
+
+    def _lose_samples(self) -> None:
+        self.has_lost_samples = True
+        logger.warning(
+            "paceline: some samples of a lost worker are not trained, because the stream cannot be read again"
+        )
+
+    def _processes_for(self, epoch: Epoch, kept: Processes | None) -> Processes | None:
         """Returns persistent processes that have not begun this epoch yet, or None if each loop has its own."""
         if not (self.persistence and self._loader.persistent_workers):
             return None
         if kept and kept.loops <= epoch.number:
             return kept
-        return Processes(self._private_loader(self._loader.dataset, is_persistent=True), self.persistence)
+        return Processes(self._private_loader(self._loader.dataset, True, is_persistent=True), self.persistence)
 
-    def _open(self, epoch: _Epoch, dataset: Dataset[object], processes: Processes | None = None) -> _Cursor:
+    def _open(self, epoch: Epoch, dataset: Dataset[object], processes: Processes | None = None) -> Cursor:
         if epoch.attributes is None:
             epoch.attributes, epoch.label = self._attributes.read(dataset), self._label()
         self._attributes.write(dataset, epoch.attributes)
-        batches = self._persistent_batches(processes, epoch) if processes else self._batches(dataset)
+        batches = self._persistent_batches(processes, epoch) if processes else self._batches(dataset, not epoch.number)
         batches = itertools.chain(self._consumed, watchdog.watched(batches))
-        return _Cursor((epoch.token, epoch.foreign_seeds), dataset, batches, self._states_at_start(epoch))
+        return Cursor((epoch.token, epoch.foreign_seeds), dataset, batches, self._states_at_start(epoch))
 
-    def _states_at_start(self, epoch: _Epoch) -> list[GeneratorState]:
+    def _states_at_start(self, epoch: Epoch) -> list[GeneratorState]:
         with self._generators.preserved():
             if self.run_seed is None:
                 self._generators.load(epoch.states)
@@ -464,7 +480,7 @@ class Stream(Seeds):
                 self._generators.seed(mix_seed(self.run_seed, epoch.number))
             return self._generators.states()
 
-    def _reach(self, cursor: _Cursor, epoch: _Epoch, index: int) -> _Window | None:
+    def _reach(self, cursor: Cursor, epoch: Epoch, index: int) -> Window | None:
         if cursor.count <= index and cursor.batches is not None:
             with self._reading(cursor.dataset):
                 self._generators.load(cursor.states)
@@ -475,11 +491,17 @@ class Stream(Seeds):
                         cursor.batches, epoch.length = None, cursor.count * self.accumulation + len(batches)
                         epoch.end = [cursor.states, self._attributes.read(cursor.dataset)]
                     if batches:
-                        size = sum(len(sample) for batch in batches for sample in batch)
-                        cursor.keep(_Window(batches, size, cursor.states, self._attributes.numbers(cursor.dataset)))
+                        size = sum(map(self._size_of, batches))
+                        cursor.keep(Window(batches, size, cursor.states, self._attributes.numbers(cursor.dataset)))
         return cursor.windows[index - cursor.count] if index < cursor.count else None
 
-    def _private_loader(self, dataset: Dataset[object], is_persistent: bool = False) -> DataLoader[object]:
+    def _size_of(self, batch: Batch) -> int:
+        return sum(map(len, batch))
+
+    def _private_loader(
+        self, dataset: Dataset[object], is_first: bool, is_persistent: bool = False
+    ) -> DataLoader[object]:
+        """`is_first` says that the loader begins with the run's first epoch."""
         loader = copy.copy(self._loader)
         # DataLoader refuses most changes once it is made.
         vars(loader).update(
@@ -491,27 +513,31 @@ class Stream(Seeds):
             )
         return loader
 
-    def _persistent_batches(self, processes: Processes, epoch: _Epoch) -> Iterator[_Batch]:
+    def _persistent_batches(self, processes: Processes, epoch: Epoch) -> Iterator[Batch]:
         if epoch.number:
             with self._generators.preserved():
                 self._generators.load(epoch.first_states or epoch.states)
                 processes.catch_up(epoch.number, epoch.earlier_batches)
-        for batch in processes:
-            yield batch if self.batch_size else _pack([batch])
+        yield from self._packed(processes.loader, processes)
 
-    def _batches(self, dataset: Dataset[object]) -> Iterator[_Batch]:
-        unshuffled = self._state_after_seed()
-        for batch in self._private_loader(dataset):
+    def _batches(self, dataset: Dataset[object], is_first: bool) -> Iterator[Batch]:
+        unshuffled, loader = self._state_after_seed(), self._private_loader(dataset, is_first)
+        for batch in self._packed(loader, loader):
             self.shuffles = self.shuffles or not unshuffled.equal(self._generator.get_state())
+            yield batch
+
+    def _packed(self, loader: DataLoader[object], batches: Iterable[Any]) -> Iterator[Batch]:
+        """`batches` is a loop over the private `loader`."""
+        for batch in batches:
             yield batch if self.batch_size else _pack([batch])
 
-    def _probe(self) -> list[_Batch]:
+    def _probe(self) -> list[Batch]:
         dataset = self._loader.dataset
         before = self._attributes.read(dataset)
         samplers = SamplerAttributes([self._loader.sampler, self._loader.batch_sampler])
         with self._labelled(0), self._reading(dataset), samplers.preserved():
             self._generators.seed(0)
-            batches = list(itertools.islice(self._batches(dataset), 1))
+            batches = list(itertools.islice(self._batches(dataset, True), 1))
         self._attributes.write(dataset, before)
         return batches
 

@@ -261,6 +261,12 @@ class LockstepBackend:
                 messages.append(state.load(state.unpack(packed)))
         return messages
 
+    def share_inputs(self, checksum: int) -> None:
+        self.send_evaluation(checksum)  # A script without a loader shares no evaluations.
+
+    def main_inputs(self) -> int | None:
+        return next((message for message in self.take_evaluations() if isinstance(message, int)), None)
+
     def share_decisions(self) -> None:
         self._worker.share_decisions(self._pack(vars(self._replica.decisions)))
 

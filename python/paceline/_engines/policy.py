@@ -169,6 +169,9 @@ class PolicyBackend:
     def send_sketch(self, sketch: Sketch) -> None:
         self._audits.take(sketch)
 
+    def count_dry_run(self) -> bool:
+        return self._audits.count_dry_run()
+
     def _step_of_weights(self) -> int:
         return self._replica.progress.run_start + self._part(*self._batch).step
 
@@ -292,6 +295,13 @@ class PolicyBackend:
 
     def state_facts(self, profile: dict[str, Any]) -> None:
         self._worker.state_facts(json.dumps({"profile": profile}))
+
+    def share_inputs(self, checksum: int) -> None:
+        self._worker.share_result(checksum, None, False)  # Only a script with a loader announces real results.
+
+    def main_inputs(self) -> int | None:
+        result = self.result.latest()
+        return result.step if result else None
 
     def share_loss(self, loss: float) -> None:
         self._update.loss = loss if math.isfinite(loss) else None

@@ -76,6 +76,11 @@ class PolicyAudits:
         if sketch.nanoseconds:  # Otherwise the pass did not fit the batch, and has not run.
             self._passes += 1
 
+    def count_dry_run(self) -> bool:
+        if self._is_open:
+            self._passes += 1
+        return self._is_open
+
     def before_part(self, step: int, epoch_end: int) -> None:
         """The worker has got a part of this step. An audit may begin."""
         while self._findings:

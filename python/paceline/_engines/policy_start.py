@@ -93,6 +93,7 @@ def join(
             "shuffling": _shuffling_text(replica.order),
             "batching": enrollment.batching,
             "may_count": enrollment.auditing.may_count,
+            "has_position": replica.order is not None and replica.order.has_position,
         },
         "scalars": scalars,
         "profile": enrollment.profile,

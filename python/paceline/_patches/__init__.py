@@ -232,8 +232,8 @@ AVERAGE = Patch(
 LOADER = Patch(
     "torch",
     "the training loader and its sampler",
-    "__iter__ __len__ _get_iterator set_epoch sampler batch_sampler watch_for_paceline",
-    "The loader yields this worker's part of each batch.",
+    "__iter__ __len__ _get_iterator set_epoch state_dict sampler batch_sampler watch_for_paceline",
+    "The loader yields this worker's part of each batch, and has the run's position.",
 )
 
 # ---- frameworks ----

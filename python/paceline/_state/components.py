@@ -67,7 +67,7 @@ class Components:
         else:
             scheduler = getattr(obj, "scheduler", obj)
             if not _is_scheduler(scheduler):
-                fix = "leave it out; of a loader, give the DataLoader inside"
+                fix = "give each model, optimizer and scheduler by itself, and the batches as an iterable"
                 raise InvalidArgument(f"Paceline cannot use a {type(scheduler).__name__}", fix)
             _add_once(self.schedulers, scheduler)
 

@@ -326,8 +326,7 @@ class Cursor:
         kind = Kind.EXTRA if assignment.is_extra else Kind.STEP
         window = Window(kind, step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
         if self.setup.stream and not assignment.is_extra and step + 1 != self.setup.last_step:
-            # The adapters must know whether this step is the epoch's last.
-            self.setup.stream.window(window.index + 1)
+            self.setup.stream.read_ahead(window.index + 1)
         # A script may look at its first batch early.
         if isinstance(order, Order) and window.index + 1 in (2, self.setup.epoch_steps):
             for name, text in order.differences(progress.epoch, self.setup.division.accumulation):

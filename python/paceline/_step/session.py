@@ -39,7 +39,10 @@ from paceline._base import environment, process, saving, watchdog
 from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
+from paceline._data import sources
 from paceline._data.division import Iteration
+from paceline._data.iterables import RowStream
+from paceline._data.stream import Batch
 from paceline._patches import files, replay
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
@@ -184,8 +187,14 @@ class Session:
 
         A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_iterations`.
         """
+        self.use_source(sources.of_loader(loader), accumulation, keeps_iterations, limit)
+
+    def use_source(
+        self, source: sources.Source, accumulation: int = 1, keeps_iterations: bool = True, limit: int | None = None
+    ) -> None:
+        """Does the same for any source of batches."""
         self._check_not_joined()
-        self.setup = self.setup.with_loader(loader, accumulation, keeps_iterations, limit)
+        self.setup = self.setup.with_source(source, accumulation, keeps_iterations, limit)
 
     def use_own_data(self, batch_size: int) -> None:
         """The script draws batches of this size by itself."""
@@ -218,6 +227,18 @@ class Session:
             Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls)
         )
         self.recorder.start_at(step)
+
+    def skip_batches(self, batches: int) -> None:
+        """The loader begins its first epoch after this number of batches. That does not change `paceline.steps()`."""
+        progress, accumulation = self.progress, self.setup.division.accumulation
+        if batches % accumulation:
+            raise InvalidArgument(
+                f"the loader resumes after {batches} batches, which is inside a step",
+                f"save its state after a multiple of {accumulation}",
+            )
+        index = batches // accumulation
+        self.start_at(max(index, progress.step), progress.epoch, index, progress.calls)
+        self.progress.updates = progress.updates
 
     def count_from(self, steps: int) -> None:
         """The script's own loop goes on after `steps` optimizer steps. It chooses its epoch and its batches by itself.
@@ -287,7 +308,8 @@ class Session:
             return self.phase
         if not self.setup.has_all_components:
             self.components.complete()
-        self.setup = self._membership.describe(self.setup.with_max_steps(), self.components, self.progress.epoch)
+        setup = self.setup.with_max_steps().with_first_batch(self.progress.epoch)
+        self.setup = self._membership.describe(setup, self.components, self.progress.epoch)
         self._update_guard.guard_optimizers()
         replica = self._make_replica()
         backend = self._membership.join(self.setup, replica)
@@ -326,6 +348,21 @@ class Session:
         self.phase = OpenPhase(
             self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters
         )
+
+    def set_accumulation(self, first: list[Batch]) -> None:
+        """The script has completed its first window under a policy. Each later step has as many batches as `first`."""
+        was_dummy = self.window is not None and self.window.is_dummy
+        self.end_window()
+        backend, replica, awaited = self.backend, self.replica, self.cursor.awaited
+        assert isinstance(self.setup.order, RowStream) and not backend.replicates
+        self._join().close()
+        self.setup.order.regroup(first)
+        self.setup = self.setup.with_accumulation(len(first))
+        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, None)
+        if was_dummy:
+            self.counters.on_dry_run()
+        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        self.cursor.awaited = awaited
 
     def _open(self, step: Step) -> Window:
         self.step = step

@@ -16,11 +16,14 @@ from paceline._agreement.samples import UNSEEDED
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._data.division import Division
+from paceline._data.iterables import RowStream
 from paceline._data.order import Order, OwnDataOrder
 from paceline._data.partitions import PartitionedDataset, PartitionedOrder, check_loader
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
-from paceline._data.stream import Stream, is_stream
+from paceline._data.sources import Source
+from paceline._data.stateful import StatefulStream
+from paceline._data.stream import Stream
 from paceline._state import batch_norm, embeddings
 from paceline._state.edits import SettingFacts
 from paceline._state.replica import Replica
@@ -169,14 +172,15 @@ class Setup:
         """Returns the indices of a batch whose result does not count, or None without a loader."""
         return self.order.any_batch(epoch) if self.order else None
 
-    def with_loader(
-        self, loader: DataLoader[object], accumulation: int, keeps_iterations: bool, limit: int | None
-    ) -> Setup:
+    def with_source(self, source: Source, accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
+        loader = source.loader
         if loader.num_workers:
             # Audits start processes of their own. Under forkserver, each one would spend seconds on importing PyTorch.
             _compat.preload_in_fork_server("torch")
-        if is_stream(loader) and self.partitioned is None:
-            stream = Stream(loader, accumulation, limit)
+        if issubclass(source.order, Stream) and self.partitioned is None:
+            stream = source.order(loader, accumulation, limit)
+            if isinstance(stream, StatefulStream) and self._resumes_whole_batches():
+                stream.batch_size = 0
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
             return setup._with_batching(Batching(stream.batch_size, accumulation, limit or ENDLESS), keeps_iterations)
         if self.partitioned is not None:
@@ -188,14 +192,36 @@ class Setup:
             limit = setup.run_batching.length
         if not self.has_own_loop:  # A framework ends an epoch at the loader's length.
             limit = limit or len(loader)
-        order = self._order_of(loader, limit)
-        reader = Reader(loader, is_seeded=self.is_decoded, prefetcher=self.prefetcher)
-        return dataclasses.replace(setup, loader=loader, order=order, reader=reader)
+        order = self._order_of(source, limit)
+        reader = Reader(loader, is_seeded=self.is_decoded, prefetcher=source.prefetcher)
+        return dataclasses.replace(setup, loader=loader, prefetcher=source.prefetcher, order=order, reader=reader)
 
-    def _order_of(self, loader: DataLoader[object], limit: int | None) -> Order:
+    def _order_of(self, source: Source, limit: int | None) -> Order:
         if self.partitioned is not None:
-            return PartitionedOrder(loader, limit, self.settings.seed)
-        return (OwnDataOrder if self._has_own_data else Order)(loader, limit)
+            return PartitionedOrder(source.loader, limit, self.settings.seed)
+        assert issubclass(source.order, Order)
+        return (OwnDataOrder if self._has_own_data else source.order)(source.loader, limit)
+
+    def _resumes_whole_batches(self) -> bool:
+        """A checkpoint counts in the positions of its batches, and release 0.2.0 kept those of this loader whole."""
+        if not self.settings.run_is_resumed:
+            return False
+        run, _ = ask_run(self.settings, self.phase.training, waits=True, needs_checkpoint=True)
+        return run is not None and not run.batch_size
+
+    def with_first_batch(self, epoch: int) -> Setup:
+        """Only its first batch shows how large the batches of an iterable are."""
+        if not isinstance(self.order, RowStream):
+            return self
+        self.order.begin(epoch)
+        batching = dataclasses.replace(self.own_batching, batch_size=self.order.batch_size)
+        return self._with_batching(batching, self.division.keeps_iterations)
+
+    def with_accumulation(self, accumulation: int) -> Setup:
+        division = dataclasses.replace(self.division, accumulation=accumulation)
+        return dataclasses.replace(
+            self, division=division, sub_batcher=SubBatcher(self.sub_batcher.limit, accumulation)
+        )
 
     def with_max_steps(self) -> Setup:
         """A framework keeps its own limit if that is lower, and computes its schedule from its own limit."""

@@ -464,6 +464,11 @@ class Step:
         self.window = dataclasses.replace(self.window, iterations=iterations)
         return self.window
 
+    def continue_with(self, one: Iteration) -> Iteration:
+        """The window gets a further iteration, in place of its last one, which has run. Its weight stays."""
+        self.window.iterations[-1] = one
+        return one
+
     def weigh(self, weight: float | torch.Tensor) -> None:
         if self._iteration and not self.is_sum:
             self._gradients.weight = weight if self._iteration.weight else 0.0

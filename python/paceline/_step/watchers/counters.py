@@ -80,6 +80,10 @@ class CounterWatch(Watcher):
 
     # ---- the script ----
 
+    def on_dry_run(self) -> None:
+        """The loop's body has run once in place of a step, before this watcher began."""
+        self._tracker.dry_runs += 1
+
     def on_should_step(self) -> None:
         self._dependencies.on_should_step()
 

@@ -154,7 +154,8 @@ def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
 
 def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
     progress, first = replica.progress, max(0, replica.progress.run_start)
-    if progress.step > first + 1 and replica.optimizers and progress.updates <= first and setup.settings.is_main_now:
+    has_updated = progress.updates > first or progress.period > 0
+    if progress.step > first + 1 and replica.optimizers and not has_updated and setup.settings.is_main_now:
         logger.warning(
             "paceline: the script has never called optimizer.step(). "
             "If it skips short batches, use drop_last=True instead"
