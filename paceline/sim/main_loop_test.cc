@@ -54,6 +54,20 @@ TEST(MainLoop, HasOnePartOfEachBatchAndKeepsAllWorkersBusy) {
   }
 }
 
+TEST(MainLoop, AScriptWithAPositionGetsNoPartOfALaterBatch) {
+  for (const std::vector<double>& slowdowns :
+       {std::vector<double>{1, 1}, {3, 1}, {1, 1.5, 1.5, 3}}) {
+    for (const std::uint64_t reads_ahead : {0U, 4U}) {
+      SCOPED_TRACE(cat(::testing::PrintToString(slowdowns), reads_ahead));
+      const SimResult result = run_well(counting(
+          "dssp", slowdowns, {.reads_ahead = reads_ahead, .epochs = 2, .has_position = true}));
+      EXPECT_EQ(result.stats.samples.applied, kBatches);
+      EXPECT_EQ(steps_of(result, 0), kBatches);
+      EXPECT_GT(efficiency(result, slowdowns), 0.8);
+    }
+  }
+}
+
 TEST(MainLoop, TheHelpersUseUpTheirLeadAtTheEndOfAnEpoch) {
   const std::vector<double> slowdowns(4, 1);
   EXPECT_GT(efficiency(run_well(counting("dssp", slowdowns, {.epochs = 6})), slowdowns), 0.93);

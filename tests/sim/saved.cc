@@ -69,7 +69,7 @@ PACELINE_STRUCT(HostCut, from, to, begin, end)
 PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
 PACELINE_STRUCT(BadWorker, worker, from, steps, factor, hits_payloads)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, timeout, epochs, max_steps, breaks_after, optimizer, lr,
-                positions, may_count, fixed_share, resize)
+                positions, may_count, fixed_share, resize, has_position)
 PACELINE_STRUCT(Balance, step, max_regroupings)
 PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, tables, dataset_size,
                 partition_sizes, script, speeds, step_floor, evaluation, retry, give_up,

@@ -73,6 +73,7 @@ struct ScriptOptions {
   bool may_count = false;       // As in core::BatchSplit.
   double fixed_share = 1;       // Of a whole batch's time, which a part of any size costs.
   Duration resize{};            // Extra time of a worker's first pass of each size.
+  bool has_position = false;    // Its loader has a state_dict().
 
   // Returns the first position that no script trains.
   std::uint64_t end(std::uint64_t epoch_size) const {

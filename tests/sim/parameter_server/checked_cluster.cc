@@ -310,6 +310,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       fail(audit_.see_send(pid, *send));
       const auto* push = std::get_if<protocol::Push>(&send->message);
       if (push != nullptr && !host_checker_.is_forked()) fail(lookahead_.see_push(*push));
+      if (const auto* decide = std::get_if<protocol::Decide>(&send->message))
+        fail(main_loop_.see_progress(decide->progress));
       if (is_bad_now(pid) && test_.bad_worker->hits_payloads) overwrite_payload(*send);
       if (auto* pong = std::get_if<protocol::Pong>(&send->message); pong && process.hang) {
         const auto lasted = static_cast<std::uint64_t>((world_.now() - process.hung_since).count());

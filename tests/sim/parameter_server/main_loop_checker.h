@@ -60,6 +60,14 @@ class MainLoopChecker {
     return {};
   }
 
+  // A script with a position must never get weights that have a part of a later batch.
+  std::string see_progress(const protocol::RunProgress& progress) const {
+    if (!is_undisturbed_ || !scenario_.script->has_position || progress.settled.empty()) return {};
+    const protocol::Range last = progress.settled.back();
+    if (last.begin + last.count <= steps_ * scenario_.script->positions) return {};
+    return cat("invariant 22: the weights are ahead of the main script's step ", steps_);
+  }
+
  private:
   static constexpr std::uint64_t kMaxPassesAhead =
       2 * parameter_server::LookaheadChoice::kMaxPassesPerPush - 1;

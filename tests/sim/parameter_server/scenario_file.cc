@@ -106,6 +106,7 @@ void add_script(const Json& of, std::uint64_t seed, TestScenario& scenario) {
   scenario.run.timeouts.hang = std::chrono::seconds(2);
   if (rng.chance(1, 2)) script.positions = 2 + rng.below(10);
   script.may_count = seed % 3 > 0;
+  script.has_position = seed % 5 == 0;
   script.fixed_share = seed % 2 == 0 ? 1 : 0.1;
   scenario.dataset_size *= script.positions;
   run_as_script(scenario, std::move(script));

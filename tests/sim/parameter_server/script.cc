@@ -33,7 +33,8 @@ Script::Script(const TestScenario& scenario, std::uint32_t rank, core::GradientS
   info_.optimizer_configs = {parameter_server::to_protocol(options_.optimizer)};
   info_.start =
       cat(R"({"epoch": 0, "step": 0, "batch_size": null, "batch_positions": )", options_.positions,
-          R"(, "may_count": )", options_.may_count ? "true}" : "false}");
+          R"(, "has_position": )", options_.has_position ? "true" : "false", R"(, "may_count": )",
+          options_.may_count ? "true}" : "false}");
   info_.max_steps = options_.max_steps;
 }
 
