@@ -623,7 +623,7 @@ def epoch_loss(alone: float | torch.Tensor) -> float:
     mean = current().loss_report.mean() if in_run() and current().has_joined else None
     if mean is None:
         return float(alone)
-    current().loss_report.own_sums.are_replaced = True
+    current().loss_report.own_sums.note_replaced()
     return mean
 
 

@@ -88,6 +88,9 @@ class OwnSums:
             self._batches += window.weight
         self._share = self._batches / (window.index * setup.division.accumulation + window.accumulation(setup))
 
+    def note_replaced(self) -> None:
+        self.are_replaced = True
+
     def end_epoch(self, setup: Setup, backend: Backend, epoch: int) -> None:
         """The loop has completed an epoch. Reports a share that differs much from an earlier one."""
         if (setup.phase.training, epoch) != self._position or not setup.settings.is_main_now:
