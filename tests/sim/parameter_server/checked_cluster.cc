@@ -458,6 +458,10 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     hosts_.say(pid, cluster::ScriptFinished{});
     const Time soon = world_.now() + Duration{rng_.between(0, kDeathNoticed.count())};
     if (processes_[pid].is_main && !counters_[pid].is_wrong()) {
+      // A successor's own `break` ends the run early, as that of worker 0 does.
+      const auto& breaks = test_.script->breaks_after;
+      const std::uint32_t rank = node_of(pid).index;
+      if (rank > 0 && rank < breaks.size() && breaks[rank]) test_.may_fail = true;
       return world_.plan(soon, [this, pid] { hosts_.say(pid, cluster::ScriptEnded{}); });
     }
     const core::StopRequested stop{
