@@ -48,7 +48,7 @@ TROUBLES = (
 
 
 def _is_any(patterns, line):
-    return any(re.match(f"paceline: {pattern}", line) for pattern in patterns)
+    return any(re.match(f"paceline: (warning: )?{pattern}", line) for pattern in patterns)
 
 
 def without_delays(lines):

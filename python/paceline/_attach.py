@@ -212,7 +212,7 @@ def _use_one_device(options: dict[str, Any]) -> str:
     is_choice = not isinstance(devices, (int, str)) or "," in str(devices)
     if is_choice and numbers != ["0"] and paceline.is_main():
         text = (
-            "paceline: the run ignores devices=%s, and gives each worker a GPU. "
+            "paceline: warning: the run ignores devices=%s, and gives each worker a GPU. "
             "To choose GPUs, start it with CUDA_VISIBLE_DEVICES=%s"
         )
         logger.warning(text, devices, ",".join(numbers))

@@ -351,7 +351,7 @@ class _Fit:
         if names and self.feeder.is_main:
             self._named |= names
             text = (
-                "paceline: these logged values cover only one worker's share, even with sync_dist: %s. "
+                "paceline: warning: these logged values cover only one worker's share, even with sync_dist: %s. "
                 "Also give them to paceline.log()"
             )
             logger.warning(text, ", ".join(sorted(names)))

@@ -198,7 +198,9 @@ def _work(folder: pathlib.Path) -> None:
         (folder / "unfinished").rename(folder / "result")
     except Exception as error:
         logger.warning(
-            "paceline: the notebook does not get the function's result: %s; return model.state_dict() instead", error
+            "paceline: warning: the notebook does not get the function's result: %s; "
+            "return model.state_dict() instead",
+            error,
         )
 
 

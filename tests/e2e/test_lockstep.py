@@ -45,7 +45,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert [failure["role"] for failure in first["failures"]] == ["coordinator"] and first["exact"]
     assert (first["servers"], first["policy"], first["mode"]) == (0, None, "synchronous") and min(first["share"]) > 0
     assert "x (estimated, vs. the fastest machine alone)" in stopped.stderr.partition("speed-up:")[2]
-    assert "training loss of epoch 2: 2 (all workers)" in stopped.stderr, stopped.stderr
+    assert "training loss of epoch 3: 2 (all workers)" in stopped.stderr, stopped.stderr
 
     epochs = first["batches"] // 10 + 2
     resumed = run_script("train.py", options=["--resume", "latest", "-np", 1], cwd=tmp_path, EPOCHS=str(epochs))

@@ -72,7 +72,7 @@ def test_all_sites_get_the_totals_and_the_losses_of_all_data_also_after_a_resume
     done = train(tmp_path, options=["--max-steps", 5])
     for _, totals, losses in results(tmp_path, done, 2):
         torch.testing.assert_close((totals, losses[0]), (alone[1], alone[2][0]), rtol=1e-5, atol=0)
-    assert re.search(r"training loss of epoch 0: \S+ \(all workers\)", done.stderr)
+    assert re.search(r"training loss of epoch 1: \S+ \(all workers\)", done.stderr)
     assert "gradient code" not in "".join(log.read_text() for log in (tmp_path / "runs/latest/logs").glob("worker*"))
     done = train(tmp_path, options=["--resume", "latest", "--max-steps", 15])
     for weights, totals, losses in results(tmp_path, done, 2):

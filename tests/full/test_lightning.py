@@ -239,7 +239,7 @@ def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, caplog, n
     run, options = FakeRun(lambda _: [7, 5]), ACCUMULATES | dict(max_epochs=1, val_check_interval=every)
     run.train(lambda session: fit_in(session, Logging(), callbacks=[EarlyStopping(name)], **options), 2)
     assert [kind for _, kind in run.findings] == kinds
-    assert caplog.text.count("even with sync_dist: trained. ") == caplog.text.count("training loss of epoch 0") == 1
+    assert caplog.text.count("even with sync_dist: trained. ") == caplog.text.count("training loss of epoch 1") == 1
 
 
 @pytest.mark.parametrize(

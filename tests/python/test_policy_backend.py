@@ -590,6 +590,13 @@ def test_a_loop_that_may_count_is_refused_where_the_main_worker_misses_steps(mon
         servers.worker.join.assert_called_once()
 
 
+def test_one_refusal_names_all_edits_that_a_script_needs(monkeypatch):
+    _, _, loader, optimizer = halves(monkeypatch, [0], batch_size=1)
+    optimizer.param_groups[0]["params"] *= 2
+    with pytest.raises(InvalidArgument, match="list each parameter once.*\n  also: .*depends_on_iteration_count"):
+        next(iter(loader))
+
+
 @pytest.mark.parametrize("rank", [0, 1])
 def test_a_loop_with_a_part_of_each_batch_trains_past_its_schedule_without_a_doubt(monkeypatch, caplog, rank):
     """The other worker leaves out batches 5 and 6."""

@@ -75,7 +75,7 @@ def test_all_workers_know_the_loss_of_one_machine(caplog, options):
     alone = script(None, **options)
     first, second, joiner = rough_run().train(lambda session: script(session, **options), 3)
     assert first == second == pytest.approx(alone, rel=1e-5) and joiner[1:] == first[1:]
-    assert printed(caplog) == pytest.approx(dict(enumerate(alone)), rel=1e-3)
+    assert printed(caplog) == pytest.approx(dict(enumerate(alone, 1)), rel=1e-3)
     assert caplog.text.count("training loss") == len(alone)
 
 
@@ -97,8 +97,8 @@ def test_cut_batches_give_the_same_loss(monkeypatch):
 @pytest.mark.parametrize("shares, named", [([2, 6], ["25%"]), ([8, 0], [])])
 def test_the_main_worker_names_its_share_once_if_its_sums_lack_samples(caplog, shares, named):
     FakeRun(lambda _: shares).train(lambda session: script(session, samples=48), 2)
-    assert list(printed(caplog)) == [0, 1, 2]
-    assert re.findall(r"loss of epoch 0: .* own sums cover .*: (\d+%)", caplog.text) == named
+    assert list(printed(caplog)) == [1, 2, 3]
+    assert re.findall(r"loss of epoch 1: .* own sums cover .*: (\d+%)", caplog.text) == named
     assert caplog.text.count("own sums") == len(named)
 
 
@@ -116,13 +116,13 @@ def test_the_loss_of_an_interrupted_epoch_names_its_steps(caplog):
         session.loss_report.end_training()
 
     FakeRun(lambda _: [3, 5]).train(interrupted, 2)
-    assert list(printed(caplog)) == [0] and "training loss of steps 1 to 2 of epoch 1: " in caplog.text
+    assert list(printed(caplog)) == [1] and "training loss of steps 1 to 2 of epoch 2: " in caplog.text
 
 
 def test_many_short_epochs_get_few_lines_and_an_estimate_says_so(caplog, monkeypatch):
     monkeypatch.setattr(sums, "_LINE_INTERVAL", math.inf)
     script(sparse_session(range(0, 80, 2)), samples=16, epochs=40)
-    assert list(printed(caplog, "estimated")) == [*range(30), 39]
+    assert list(printed(caplog, "estimated")) == [*range(1, 31), 40]
 
 
 @pytest.mark.repetitive

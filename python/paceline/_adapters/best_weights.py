@@ -54,8 +54,8 @@ class BestWeights:
         self.step = next(iter(self._copies), None)
         if result.best_step is not None and self.step is None:
             logger.warning(
-                "paceline: this worker was idle or absent at the step of the best checkpoint, so it has only the last "
-                "weights. Copy that checkpoint from the main worker's host"
+                "paceline: warning: this worker was idle or absent at the step of the best checkpoint, "
+                "so it has only the last weights. Copy that checkpoint from the main worker's host"
             )
 
     def load(self) -> None:

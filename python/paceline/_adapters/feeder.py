@@ -99,7 +99,7 @@ class Feeder:
             offset_seeds(session.setup.seed_offset)
         else:
             logger.warning(
-                "paceline: the workers cannot share this data, so the run cannot divide a batch. "
+                "paceline: warning: the workers cannot share this data, so the run cannot divide a batch. "
                 "Under --sync, give each worker "
                 "other data, for example by adding paceline.rank() to the seed of the samplers"
             )

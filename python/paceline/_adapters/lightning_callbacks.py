@@ -228,7 +228,8 @@ class Callbacks:
                 yield
             except Exception as problem:
                 text = (
-                    f"on_train_epoch_start has raised {problem!r:.200} for epoch {epoch}, which a worker has skipped"
+                    f"on_train_epoch_start has raised {problem!r:.200} for epoch {epoch + 1}, "
+                    "which a worker has skipped"
                 )
                 self._session.backend.report(Effect.UNCHECKED, "skipped_epoch", text)
 

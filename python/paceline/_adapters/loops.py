@@ -195,8 +195,8 @@ class LoaderLoop:
             self._pass_empty_epoch()
         elif window and window.kind is Kind.DUMMY and not session.settings.is_main_now:
             warn_once(
-                "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
-                "Write logs and scores under `if paceline.is_main():`"
+                "paceline: warning: this worker is idle in this epoch and has old weights, "
+                "so its own log lines are stale. Write logs and scores under `if paceline.is_main():`"
             )
         if window and session.setup.division.keeps_iterations:
             self._advise()
@@ -383,7 +383,7 @@ class OwnDataLoop:
         if steps is None:
             if session.settings.is_main_now and not session.setup.epoch_steps:
                 warn_once(
-                    "paceline: paceline.epochs() cannot skip finished epochs, because no loader is shared. "
+                    "paceline: warning: paceline.epochs() cannot skip finished epochs, because no loader is shared. "
                     "A resumed or restarted script repeats them. Name an epoch's length: paceline.epochs(n, steps=...)"
                 )
         elif not session.has_joined:
@@ -463,7 +463,7 @@ class OwnDataLoop:
         session = self._session
         if session.settings.rank == 0 and not session.setup.division.batch_size:
             logger.warning(
-                "paceline: no loader is shared, so the run cannot divide a batch. "
+                "paceline: warning: no loader is shared, so the run cannot divide a batch. "
                 "To allow that, give paceline.prepare() the batches, or draw paceline.batch_size(n) samples. "
                 "The global random generators differ between the workers. Add paceline.rank() to the seed of others"
             )

@@ -41,7 +41,7 @@ def resume(folder: pathlib.Path, accelerator: Accelerator, session: Session) -> 
         steps = steps_in(*_compat_huggingface.optimizers_and_schedulers_of(accelerator))
         if not steps:
             logger.warning(
-                "paceline: %s does not say how many steps it has, so paceline.steps() counts from 0", folder
+                "paceline: warning: %s does not say how many steps it has, so paceline.steps() counts from 0", folder
             )
     session.count_from(steps)
 

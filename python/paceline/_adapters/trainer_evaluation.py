@@ -335,7 +335,7 @@ class _Lead:
             own[name].extend(values)
 
     def _dismiss(self, rank: int, problem: Exception) -> None:
-        logger.debug("paceline: worker %d does not help with this evaluation: %.200s", rank, problem)
+        logger.debug("paceline: warning: worker %d does not help with this evaluation: %.200s", rank, problem)
         self.dismissed.add(rank)
         self._schedule.dismiss(rank)
 
@@ -373,7 +373,7 @@ class _Helper:
             if not self._has_refused and next(self._wanted(), None) is not None:
                 self._work(tasks)
         except Exception as problem:  # The main worker then computes the batch, and raises the error if it is real.
-            logger.debug("paceline: this worker does not help with the evaluation: %.200s", problem)
+            logger.debug("paceline: warning: this worker does not help with the evaluation: %.200s", problem)
             self._has_refused = True
             self._channel.send(Result, tasks.step, tasks.evaluation)
 

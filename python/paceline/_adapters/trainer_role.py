@@ -84,7 +84,7 @@ class Role:
         self._unprepared = [callback for callback in self._unprepared if callback not in bars]
         if names := ", ".join(type(callback).__name__ for callback in self._unprepared):
             text = (
-                "paceline: state.is_world_process_zero stays false for %s, "
+                "paceline: warning: state.is_world_process_zero stays false for %s, "
                 "whose on_train_begin ran before this worker was the main one"
             )
             logger.warning(text, names)

@@ -50,7 +50,7 @@ class UnattachedWatch:
             self._seconds += min(now - self._last_time, _LONGEST_STEP)
         elif self._calls == _CALLS and self._settings.local == 0:
             logger.warning(
-                "paceline: %s; %s%s",
+                "paceline: warning: %s; %s%s",
                 _WHAT,
                 _FIX,
                 f". The run stops if this lasts {limit:g} s. {_ALLOW}" if limit else "",

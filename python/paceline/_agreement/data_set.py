@@ -41,7 +41,7 @@ def agree(
             process.logger.warning("paceline: %s", _describe(dataset))
         if settings.local == 0 and len(dataset.sizes) > 1 and len(own) < settings.locals:
             process.logger.warning(
-                "paceline: a partition employs only one worker of a host. "
+                "paceline: warning: a partition employs only one worker of a host. "
                 "So some stay idle, unless the scripts on this host have at least %d named partitions together",
                 settings.locals,
             )

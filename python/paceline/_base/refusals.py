@@ -47,6 +47,20 @@ def install(settings: environment.Settings) -> None:
     _patches.EXCEPTHOOK.wrap(sys, "excepthook", show)
 
 
+def check_all(*checks: Callable[[], object]) -> None:
+    """Raises one InvalidArgument with the refusals of all checks, so that the user need not start once for each."""
+    found: list[InvalidArgument] = []
+    for check in checks:
+        try:
+            check()
+        except InvalidArgument as error:
+            found.append(error)
+    if len(found) == 1:
+        raise found[0]
+    if found:
+        raise InvalidArgument("\n  also: ".join(map(str, found)))
+
+
 def refuse_sharding(name: str, fix: str = "train the plain model without it") -> NoReturn:
     raise InvalidArgument(
         f"Paceline does not work with {name}, because each worker needs the whole model and its optimizer", fix

@@ -85,5 +85,8 @@ def _note(run: Path, folder: str) -> None:
     except OSError as error:
         machine = environment.machine_name()
         logger.warning(
-            "paceline: the files in %s stay on %s, because the run cannot list them: %s", folder, machine, error
+            "paceline: warning: the files in %s stay on %s, because the run cannot list them: %s",
+            folder,
+            machine,
+            error,
         )

@@ -218,7 +218,7 @@ class StatusBoard:
         slot, word = stamp
         if not self.is_main and not self._await_main(position, lambda: word <= self.words[slot] <= word | 0xFFFFFF):
             logger.warning(
-                "paceline: the main worker has not saved %s within %.0f s, so the file may be an older one",
+                "paceline: warning: the main worker has not saved %s within %.0f s, so the file may be an older one",
                 name,
                 _DEADLINE,
             )

@@ -36,7 +36,7 @@ from paceline._base.backend import (
 from paceline._base.environment import Settings
 from paceline._engines import policy_start, pull
 from paceline._engines.buffers import pushed_buffers
-from paceline._engines.main_loop import MainRates, check_counter
+from paceline._engines.main_loop import MainRates
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.optimizer_calls import OptimizerCalls
 from paceline._engines.policy_audits import PolicyAudits
@@ -75,7 +75,7 @@ class PolicyBackend:
     replicates: Literal[False] = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
-        policy_start.check_script(enrollment, replica)
+        policy_start.check_script(settings, enrollment, replica)
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
@@ -87,7 +87,7 @@ class PolicyBackend:
         self._push_seconds = 0.0  # Time of the push's hooks in the open part, which one machine would not spend.
         self._side_seconds = 0.0  # Total time of the script outside its parts.
         self._timing_due = 0.0  # Time at which the run gets the next times.
-        self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: %s"))
+        self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: warning: %s"))
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
@@ -97,8 +97,6 @@ class PolicyBackend:
         self._is_over = False
         self._has_final_weights = False
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
-        if enrollment.auditing.may_count:
-            check_counter(settings, has_whole_batches=self._step_positions == 1)
         self._own_weights = replica.model.sample(2)
         self._last_step = replica.progress.run_start + enrollment.last_step if enrollment.last_step else 0
         self._worker = policy_start.join(settings, enrollment, replica, self._servers, self._limit())

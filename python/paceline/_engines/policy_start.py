@@ -7,13 +7,16 @@ import dataclasses
 import io
 import json
 import zlib
+from collections.abc import Callable
+from functools import partial
 
 from torch.utils.dlpack import to_dlpack
 
-from paceline._base import advice, gpu
+from paceline._base import advice, gpu, refusals
 from paceline._base.backend import Enrollment
 from paceline._base.environment import Settings
 from paceline._data.order import Order
+from paceline._engines.main_loop import check_counter
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._state import state
 from paceline._state.replica import Replica
@@ -25,24 +28,42 @@ _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 
 
-def check_script(enrollment: Enrollment, replica: Replica) -> None:
-    """Raises InvalidArgument if the servers cannot train this script."""
+def check_script(settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
+    """Raises InvalidArgument with all reasons why the servers cannot train this script."""
+    checks: list[Callable[[], object]] = [partial(_check_wrappers, replica)]
+    if enrollment.is_decoded:
+        coded = _check_coded_loader, _check_coded_scaler, _check_coded_tables
+        checks += [partial(check, replica) for check in coded]
+    checks.append(partial(ServerOptimizer, replica.model, replica.optimizers))
+    if enrollment.auditing.may_count:
+        checks.append(partial(check_counter, settings, has_whole_batches=step_positions(enrollment) == 1))
+    refusals.check_all(*checks)
+
+
+def _check_wrappers(replica: Replica) -> None:
     if wrappers := replica.unknown_wrappers:
         raise InvalidArgument(
             f"under {advice.SERVER_OPTION} the servers cannot apply the wrapper {type(wrappers[0]).__name__}",
             f"leave out {advice.SERVER_OPTION}",
         )
-    if not enrollment.is_decoded:
-        return
-    # The servers decode a wrong sum if two workers compute different gradients for one batch.
+
+
+def _check_coded_loader(replica: Replica) -> None:
+    """The servers decode a wrong sum if two workers compute different gradients for one batch."""
     if replica.order is None:
         fix = advice.choose("give the loader to paceline.prepare(), or leave out --code", "leave out --code")
         raise InvalidArgument("a gradient code needs a shared DataLoader", fix)
+
+
+def _check_coded_scaler(replica: Replica) -> None:
     if replica.scalers:
         raise InvalidArgument(
             "a gradient code cannot use a GradScaler, because the workers' scales differ", "leave out --code"
         )
-    # The coordinator has the same rule, but the script can name the table.
+
+
+def _check_coded_tables(replica: Replica) -> None:
+    """The coordinator has the same rule, but the script can name the table."""
     if tables := replica.model.names[replica.model.dense_count :]:
         raise InvalidArgument(
             f"a gradient code cannot send the rows of the sparse table {tables[0]}",

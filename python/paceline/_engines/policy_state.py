@@ -138,7 +138,7 @@ class PolicyState:
             state_dict["state"] = self._servers.import_state(optimizer, vectors, scalars)
         else:
             logger.warning(
-                "paceline: the servers have not sent the optimizer's state, "
+                "paceline: warning: the servers have not sent the optimizer's state, "
                 "so this optimizer.state_dict() has no momentum. "
                 "`paceline run --resume latest` goes on with the state of the run's checkpoint"
             )
@@ -146,7 +146,7 @@ class PolicyState:
 
 def _warn_of_late_load(_: Optimizer) -> None:
     logger.warning(
-        "paceline: under %s the servers take the optimizer's state at the first batch, "
+        "paceline: warning: under %s the servers take the optimizer's state at the first batch, "
         "so this load_state_dict() sets no momentum. "
         "Load the checkpoint before the script reads from its loader",
         advice.SERVER_OPTION,

@@ -10,7 +10,7 @@ from typing import Any, TypedDict
 import torch
 from torch.optim import Optimizer
 
-from paceline._base import advice
+from paceline._base import advice, refusals
 from paceline._engines import bnb_adam
 from paceline._engines.clipping import values_of
 from paceline._engines.tables import find_tables, has_sparse_rows
@@ -99,9 +99,7 @@ class ServerOptimizer:
             # A scheduler may raise the momentum from 0, and then the servers need a velocity.
             if config.get("momentum") == 0 and number not in table_groups:
                 config["momentum"] = float(self._owners[number].defaults["momentum"])
-        self._check_tables(self.configs)
-        self._check_layers()
-        self._check_shared_memory()
+        refusals.check_all(lambda: self._check_tables(self.configs), self._check_layers, self._check_shared_memory)
 
     def _check_shared_memory(self) -> None:
         """The servers would keep two copies of such weights, and a pull would overwrite one with the other."""

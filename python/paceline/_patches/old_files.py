@@ -103,7 +103,9 @@ class OldFiles:
         self._warnings += 1
         if self._warnings <= _WARNINGS:
             logger.warning(
-                "paceline: %s%s", text, ". Further files get no such message" if self._warnings == _WARNINGS else ""
+                "paceline: warning: %s%s",
+                text,
+                ". Further files get no such message" if self._warnings == _WARNINGS else "",
             )
 
 

@@ -41,7 +41,7 @@ class HeldOutput:
         self._patches.callback(setattr, self, "_is_holding", False)
 
     def _write(self, stream: TextIO, original: Callable[[str], int], text: str) -> int:
-        if not self._is_holding or os.getpid() != self._process or "paceline: " in text:
+        if not self._is_holding or os.getpid() != self._process or "paceline: warning: " in text:
             return original(text)
         self._held.append((stream, text))
         return len(text)

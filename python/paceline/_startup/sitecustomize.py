@@ -108,7 +108,8 @@ def _advise_torchrun_env(
     missing = sorted(name for name in _TORCHRUN_VARIABLES if name in words and name not in os.environ)
     if missing:
         print(
-            f"paceline: {missing[0]} is not set. If the script needs the variables of torchrun, add --torchrun-env",
+            f"paceline: warning: {missing[0]} is not set. "
+            "If the script needs the variables of torchrun, add --torchrun-env",
             file=sys.stderr,
         )
 

@@ -264,7 +264,7 @@ class AuditWindows:
                     traits = watchdog.load(setup.reader.scan, indices)
                     batches = contrast.arrange(batches, traits, self._group(), audited.number)
                 except Exception as error:
-                    logger.info("paceline: the scan of the samples for an audit has failed: %r", error)
+                    logger.info("paceline: warning: the scan of the samples for an audit has failed: %r", error)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 

@@ -197,7 +197,7 @@ class UpdateGuard:
                 phase.replica.mark_trained()
         elif (phase or session.setup.order) and not session.cursor.is_behind:
             warn_once(
-                "paceline: optimizer.step() was called outside the loop over the prepared loader, "
+                "paceline: warning: optimizer.step() was called outside the loop over the prepared loader, "
                 "so the workers do not share this training. "
                 "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. "
                 "Instead of skipping batches with another loader, use `paceline run --resume latest`"

@@ -157,7 +157,7 @@ def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
     has_updated = progress.updates > first or progress.period > 0
     if progress.step > first + 1 and replica.optimizers and not has_updated and setup.settings.is_main_now:
         logger.warning(
-            "paceline: the script has never called optimizer.step(). "
+            "paceline: warning: the script has never called optimizer.step(). "
             "If it skips short batches, use drop_last=True instead"
         )
 
@@ -177,7 +177,7 @@ def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> boo
             report_out_of_memory(setup.settings, error, samples)
             return True
         logger.warning(
-            "paceline: a smaller part of the batch would not help. "
+            "paceline: warning: a smaller part of the batch would not help. "
             "Start fewer workers on this machine, or free some memory"
         )
     elif step:
@@ -195,5 +195,5 @@ def _advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
             else "If it needs whole batches, add --split-batches off"
         )
         logger.warning(
-            "paceline: the script has raised %s, and its last batch was split. %s", type(error).__name__, fix
+            "paceline: warning: the script has raised %s, and its last batch was split. %s", type(error).__name__, fix
         )

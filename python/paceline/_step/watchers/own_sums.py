@@ -102,8 +102,9 @@ class OwnSums:
             if max(share, earlier) > _MAX_RATIO * min(share, earlier):
                 self._is_reported = True
                 text = (
-                    f"the loop's own sums have covered {earlier:.0%} of the samples in epoch {other}, and {share:.0%} "
-                    f"in epoch {epoch}. If such a sum decides anything, use paceline.epoch_loss(your_mean) instead"
+                    f"the loop's own sums have covered {earlier:.0%} of the samples in epoch {other + 1}, "
+                    f"and {share:.0%} in epoch {epoch + 1}. "
+                    "If such a sum decides anything, use paceline.epoch_loss(your_mean) instead"
                 )
                 return backend.report(Effect.UNCHECKED, "own_sums", text)
         self._shares[epoch] = share

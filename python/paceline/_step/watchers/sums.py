@@ -133,7 +133,8 @@ class LossReport(Watcher):
             if is_early and loss.steps < session.setup.epoch_steps
             else ""
         )
-        self._ended, self._pending_line = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
+        self._ended = position
+        self._pending_line = f"training loss of {part}epoch {loss.epoch + 1}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
             self._pending_line += self.own_sums.describe(session.setup, session.cursor.epoch)
             self._print()
