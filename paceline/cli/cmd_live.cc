@@ -11,6 +11,7 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
 #include "paceline/launch/console/output.h"
+#include "paceline/monitoring/report/figures.h"
 #include "paceline/monitoring/report/report.h"
 #include "paceline/monitoring/report/status_text.h"
 #include "paceline/monitoring/report/summary.h"
@@ -67,7 +68,13 @@ int cmd_status(const StatusArgs& args) {
   // The run may have ended while this command waited.
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
   if (!status) return launch::report_error(status.error(), args.json);
-  args.json ? launch::print_json(*status) : launch::print(monitoring::status_report(*status));
+  if (args.json) {
+    launch::print_json(*status);
+    return 0;
+  }
+  const auto& folder = run->folder();
+  const double offset = folder ? monitoring::clock_offset(monitoring::read_run(*folder)) : 0;
+  launch::print(monitoring::status_report(*status, offset));
   return 0;
 }
 

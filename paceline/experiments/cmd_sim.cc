@@ -47,33 +47,22 @@ std::vector<std::string> decision_files(const std::string& file,
 
 // ---- the report ----
 
-// Returns a run's summary with the means over the seeds.
-Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
-  Json summary = to_json(policy);
-  summary["model"] = "simulation";
-  summary["data"] = comparison.cluster;
-  summary["workers"] = comparison.workers;
-  summary["servers"] = comparison.servers;
-  summary["seed"] = comparison.first_seed;
-  if (comparison.target_accuracy) summary["target_accuracy"] = *comparison.target_accuracy;
-  summary.erase("by_seed");
-  summary.erase("failures");  // A run lists them under this name.
-  summary["pushes"] = {{"applied", summary["pushes"]}};
-  std::map<std::uint64_t, std::uint64_t> staleness;
-  for (const Outcome& outcome : policy.outcomes) {
-    for (const auto& [versions, pushes] : outcome.staleness) staleness[versions] += pushes;
-  }
-  summary["staleness_histogram"] = staleness;
-  return summary;
+std::string seeds_text(const Comparison& comparison) {
+  if (comparison.seeds == 1) return cat("seed ", comparison.first_seed);
+  return cat("seeds ", comparison.first_seed, " to ", comparison.first_seed + comparison.seeds - 1);
 }
 
-// The curves and timelines are those of each policy's first seed.
+// The figures are means over the seeds. The curves and timelines are those of the first seed.
 std::string comparison_html(const Comparison& comparison) {
   std::vector<monitoring::ReportRun> runs;
-  for (const PolicyOutcome& policy : comparison.policies) {
+  for (const PolicyOutcome& policy : comparison.policies)
     runs.push_back({summary_of(comparison, policy), {}, policy.history, policy.policy});
-  }
   Json data = monitoring::page_data(runs);
+  if (const auto winner = winner_of(comparison)) data["description"] = winner->text;
+  if (comparison.seeds > 1) {
+    data["seeds"] = {{"means", cat("means of ", seeds_text(comparison))},
+                     {"details", cat("seed ", comparison.first_seed)}};
+  }
   for (const FailedPolicy& each : comparison.failed) {
     data["problems"].push_back(cat("No metrics of ", each.policy, ": ", to_string(each.error)));
   }
@@ -171,13 +160,9 @@ std::string table_of(const Comparison& comparison) {
 }
 
 std::string heading(const Comparison& comparison) {
-  const std::string seeds =
-      comparison.seeds == 1
-          ? cat("seed ", comparison.first_seed)
-          : cat("seeds ", comparison.first_seed, " to ",
-                comparison.first_seed + comparison.seeds - 1, ", means and ranges");
   return cat(comparison.cluster, ": ", comparison.workers, " workers, ", comparison.servers,
-             " servers, ", seeds, "\n\n");
+             " servers, ", seeds_text(comparison), comparison.seeds > 1 ? ", means and ranges" : "",
+             "\n\n");
 }
 
 Result<Comparison> simulate(const SimArgs& args, const Program& program,

@@ -147,6 +147,21 @@ Json to_json(const PolicyOutcome& policy) {
   return json;
 }
 
+Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
+  Json summary = to_json(policy);
+  summary["model"] = "simulation";
+  summary["data"] = comparison.cluster;
+  summary["workers"] = comparison.workers;
+  summary["servers"] = comparison.servers;
+  summary["seed"] = comparison.seeds == 1 ? Json(comparison.first_seed) : Json();
+  if (comparison.target_accuracy) summary["target_accuracy"] = *comparison.target_accuracy;
+  summary.erase("by_seed");
+  summary.erase("failures");  // A run lists them under this name.
+  summary["pushes"] = {{"applied", summary["pushes"]}};
+  summary["staleness_histogram"] = policy.outcomes.front().staleness;
+  return summary;
+}
+
 Spread spread_of(const PolicyOutcome& policy, const Metric& metric) {
   Spread spread;
   double sum = 0;

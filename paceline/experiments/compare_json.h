@@ -10,6 +10,8 @@ namespace paceline::experiments {
 // their spread, and each seed's own metrics.
 nlohmann::ordered_json to_json(const Comparison& comparison);
 nlohmann::ordered_json to_json(const PolicyOutcome& policy);
+// Returns the means over the seeds as a run's summary. Its histogram is that of the first seed.
+nlohmann::ordered_json summary_of(const Comparison& comparison, const PolicyOutcome& policy);
 
 // A Spread summarises one metric over the seeds that have it.
 struct Spread {

@@ -22,6 +22,7 @@
 #include "paceline/launch/script_files.h"
 #include "paceline/launch/slurm_batch.h"
 #include "paceline/monitoring/dashboard/dashboard.h"
+#include "paceline/monitoring/report/outcome_text.h"
 #include "paceline/monitoring/report/report.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/net/address.h"
@@ -43,7 +44,7 @@ using runtime::HostResult;
 
 // ---- before the run ----
 
-void notify_of_damage(const Error& damage) { notify(to_string(damage)); }
+void notify_of_damage(const Error& damage) { warn(to_string(damage)); }
 
 // Without train.patience nothing would replace the best model, and it would hide the new result.
 Status adopt_models(const store::RunSpec& config, const store::RunFolder& from,
@@ -179,10 +180,10 @@ void warn_of_a_slow_link(const std::string& address, double bytes_per_second, do
   constexpr double kLongSeconds = 5;
   const double bytes = sizeof(float) * parameters;
   if (bytes < kLargeBytes || bytes / bytes_per_second < kLongSeconds) return;
-  notify(cat("the connection to ", address, " carries about ", fixed(8e-6 * bytes_per_second, 1),
-             " Mbit/s, so sending the model of ", fixed(1e-6 * bytes, 0), " MB takes ",
-             fixed(bytes / bytes_per_second, 0),
-             " s. If a faster network connects both machines, join with that address"));
+  warn(cat("the connection to ", address, " carries about ", fixed(8e-6 * bytes_per_second, 1),
+           " Mbit/s, so sending the model of ", fixed(1e-6 * bytes, 0), " MB takes ",
+           fixed(bytes / bytes_per_second, 0),
+           " s. If a faster network connects both machines, join with that address"));
 }
 
 bool has_loopback_address(const net::JoinToken& key) {
@@ -315,13 +316,9 @@ monitoring::Json summary_of(store::RunSpec config, const HostResult& result) {
 
 // Writes the summary and the report into the folder that has the model.
 Status write_results(const Hosting& hosting, const HostResult& result,
-                     const monitoring::Json& summary) {
-  monitoring::ReportRun shown =
-      monitoring::read_run(result.folder);  // The Monitor has saved its history.
-  shown.summary = summary;
-  shown.config_toml = store::to_toml(hosting.config);
+                     const monitoring::ReportRun& shown) {
   const std::string html = monitoring::report_html(monitoring::page_data({&shown, 1}));
-  const std::string text = monitoring::summary_text(summary);
+  const std::string text = monitoring::summary_text(shown.summary);
   const store::RunFolder folder = folder_of_the_model(result);
   // The run's own folder may still take a small file, which then names the model.
   if (folder.path != result.folder.path) (void)store::write_file(result.folder.summary(), text);
@@ -331,9 +328,15 @@ Status write_results(const Hosting& hosting, const HostResult& result,
   return ok;
 }
 
+// The statistics of a run that has not ended in order may be older than its model.
+bool has_trained_nothing(const HostResult& result) {
+  return result.stats.phase == core::Phase::Done && result.stats.samples.applied == 0;
+}
+
 // Returns the words that follow the model's path. They are empty if nothing is left to do.
 std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   if (result.exit_code == ExitCode::Ok || result.saved.is_complete) return {};
+  if (has_trained_nothing(result)) return {};
   // A later training may use results of the earlier ones, which no checkpoint has (ADR 21).
   const monitoring::Json start = parse_json_or_null(result.stats.start, kLocalJson);
   if (monitoring::whole_number(monitoring::field(start, "phase"), "training") > 0)
@@ -411,16 +414,18 @@ void name_saved_folders(const store::RunFolder& folder) {
 
 void say_trouble(const HostResult& result) {
   if (result.is_script_cut_short)
-    notify("the main script did not reach its end, so its files may be missing");
+    warn("the main script did not reach its end, so its files may be missing");
   if (result.error) notify(to_string(*result.error));
 }
 
 // Standard output belongs to the script.
-void say_result_of_script(const Hosting& hosting, const HostResult& result) {
+void say_result_of_script(const Hosting& hosting, const HostResult& result,
+                          const monitoring::ReportRun& shown) {
   const store::RunSpec& config = hosting.config;
   const bool has_ended_well = !result.error && result.exit_code == ExitCode::Ok;
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
+  if (result.error && has_trained_nothing(result)) return notify(to_string(*result.error));
   if (result.setup_seconds) {
     std::string model = where_the_model_is(hosting, result, "");
     if (const std::string files = main_files_text(result.folder); !files.empty())
@@ -434,7 +439,7 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
     const bool invites = hosting.invitation || !hosting.invitation_file.empty();
     const std::size_t room = monitoring::kClosingLines - (invites ? 1 : 0);
     for (const std::string& line :
-         monitoring::outcome_lines(config, result.stats, model, result.status, room))
+         monitoring::outcome_lines(config, result.stats, shown, model, room))
       notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(hosting, result, "the model is in ")));
@@ -449,13 +454,14 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
 }
 
 void say_result_of_model(const Hosting& hosting, const HostResult& result,
-                         const monitoring::Json& summary, bool has_report) {
+                         const monitoring::ReportRun& shown, bool has_report) {
+  const monitoring::Json& summary = shown.summary;
   if (result.error) {
     report_error(*result.error, hosting.json);
   } else if (hosting.json) {
     print_json(summary);
   } else {
-    print(monitoring::brief_text(summary,
+    print(monitoring::brief_text(shown,
                                  has_report ? folder_of_the_model(result).report().string() : ""));
   }
   std::fflush(stdout);
@@ -476,12 +482,11 @@ void finish(const Hosting& hosting, const HostResult& result, monitoring::Monito
     if (result.is_cut_off) notify(where_the_model_is(hosting, result, "the model is in "));
     return;
   }
-  const monitoring::Json summary = summary_of(hosting.config, result);
-  monitor.set_summary(summary);
-  const Status written = write_results(hosting, result, summary);
-  if (!written) notify(to_string(written.error()));
-  hosting.config.is_script() ? say_result_of_script(hosting, result)
-                             : say_result_of_model(hosting, result, summary, written.has_value());
+  const monitoring::ReportRun shown = monitor.set_summary(summary_of(hosting.config, result));
+  const Status written = write_results(hosting, result, shown);
+  if (!written) warn(to_string(written.error()));
+  hosting.config.is_script() ? say_result_of_script(hosting, result, shown)
+                             : say_result_of_model(hosting, result, shown, written.has_value());
 }
 
 // A scheduler never restarts a process that has exited with 0. So that code must mean that the
@@ -490,7 +495,7 @@ ExitCode leave_job(const Hosting& hosting, const std::string& run, const HostRes
                    int supervisor) {
   JobFolder& job = *hosting.job;
   if (const Status noted = result.has_finished ? job.finish(run) : Status{}; !noted)
-    notify(to_string(noted.error()));
+    warn(to_string(noted.error()));
   job.leave();
   if (result.has_finished || result.exit_code != ExitCode::Ok) return result.exit_code;
   while (job.has_other_hosts() && !job.is_finished() && job.newest_run() == run) {

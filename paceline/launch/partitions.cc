@@ -111,7 +111,8 @@ std::vector<std::string> holdings_report(const store::RunSpec& spec) {
   const std::uint64_t step = data.partitions * spec.train.batch_size;
   const std::uint64_t rows = parts->manifest.training_set().rows;
   if (spec.splits_data() && rows < kMinStepsInEpoch * step) {
-    notices.push_back(cat("a step has a batch for each partition, and so ", step, " of the ", rows,
+    notices.push_back(cat("warning: a step has a batch for each partition, and so ", step,
+                          " of the ", rows,
                           " samples. So few steps may learn little. Use fewer partitions"));
   }
   if (misleads_batch_norm(spec, parts->manifest)) {

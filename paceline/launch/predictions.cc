@@ -140,7 +140,7 @@ void name_model(const store::RunFolder& run, const core::Checkpoint& model) {
   const bool is_complete =
       model.evaluation ? monitoring::field(summary, "exit_code") == 0 : file.stem() == "final";
   if (!is_complete || !monitoring::field(summary, "error").is_null())
-    say("the run has not finished successfully");
+    say("warning: the run has not finished successfully");
 }
 
 struct TrainedModel {
@@ -171,7 +171,7 @@ Result<TrainedModel> load_model(const PredictRequest& request, const MakePredict
   const auto predictor =
       make(*trainers::layers_of(*name, shape, schema->outputs()), core::parameters_of(**model));
   if (!predictor) return fail(predictor.error());
-  for (const Error& damage : damages) say(to_string(damage));
+  for (const Error& damage : damages) say("warning: " + to_string(damage));
   name_model(request.run, **model);
   return TrainedModel{*schema, *predictor};
 }

@@ -101,8 +101,9 @@ void list_gpus() {
   if (is_known && std::getenv("HIP_VISIBLE_DEVICES") == nullptr) return;
   const auto gpus = run_python(find_python().value_or("python3"), kListGpus, "");
   if (!gpus) {
-    std::fputs("paceline: PyTorch cannot count the GPUs. Name them in CUDA_VISIBLE_DEVICES\n",
-               stderr);
+    std::fputs(
+        "paceline: warning: PyTorch cannot count the GPUs. Name them in CUDA_VISIBLE_DEVICES\n",
+        stderr);
   } else if (!trim(*gpus).empty()) {
     setenv("CUDA_VISIBLE_DEVICES", std::string(trim(*gpus)).c_str(), 1);
     unsetenv("HIP_VISIBLE_DEVICES");

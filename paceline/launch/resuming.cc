@@ -44,10 +44,10 @@ void warn_of_other_checkpoints(const store::RunFolder& run) {
     if (id == last_leader.value_or(id) && !here.contains(id)) names.insert(name);
   }
   if (names.empty()) return;
-  notify(cat(join_each(names, " or "),
-             " may have a newer checkpoint than this machine. To use it, resume there. After --on, "
-             "type `paceline fetch ",
-             store::name_of_run(run), "`, and then resume that run"));
+  warn(cat(join_each(names, " or "),
+           " may have a newer checkpoint than this machine. To use it, resume there. After --on, "
+           "type `paceline fetch ",
+           store::name_of_run(run), "`, and then resume that run"));
 }
 
 std::string option_for_resume(const store::RunSpec& config, const core::RunStats& stats) {

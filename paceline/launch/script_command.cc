@@ -182,8 +182,8 @@ void warn_of_late_options(const std::vector<std::string>& script) {
       late.push_back(name);
   }
   if (late.empty()) return;
-  notify(cat("warning: ", script.front(), " gets ", join(late), ". Put Paceline's options before ",
-             script.front()));
+  warn(cat(script.front(), " gets ", join(late), ". Put Paceline's options before ",
+           script.front()));
 }
 
 std::string script_words(const ScriptArgs& args) {

@@ -24,9 +24,8 @@ namespace {
 void warn_of_unused_machines() {
   const std::string machines = variable("SLURM_JOB_NUM_NODES");
   if (!machines.empty() && machines != "1") {
-    notify(cat("this Slurm job has ", machines,
-               " machines, and trains on one. To use all of them, ",
-               "put `srun --no-kill` before the command"));
+    warn(cat("this Slurm job has ", machines, " machines, and trains on one. To use all of them, ",
+             "put `srun --no-kill` before the command"));
   }
 }
 
@@ -200,7 +199,7 @@ Result<Hosting> plan_start(RunArgs args, const JobScheduler& scheduler,
   if (scheduler.local > 0 || (scheduler.rank > 0 && !args.dashboard)) args.dashboard = "off";
   const auto dashboard = open_dashboard(session.monitor, args.dashboard);
   if (!dashboard && scheduler.rank == 0) return fail(dashboard.error());
-  if (!dashboard) notify(to_string(dashboard.error()));
+  if (!dashboard) warn(to_string(dashboard.error()));
   const auto workload = find_workload(args, scheduler);
   if (!workload) return fail(workload.error());
   auto hosting = args.resume == "auto" ? plan_job(args, scheduler, *workload, scheduled, session)

@@ -47,7 +47,7 @@ def test_files_of_a_run():
 
 def test_summary():
     assert first_column(section(JSON, "How a run trains")) == assigned(
-        "paceline/monitoring/report/summary.cc", "out", "Json training_json", "std::string speedup_text"
+        "paceline/monitoring/report/summary.cc", "out", "Json training_json", "core::RunStats with_host_names"
     )
     fields = assigned("paceline/monitoring/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
     fields += assigned("paceline/monitoring/report/summary.cc", "out", "Json model_json", "why_target_is_uncertain")

@@ -144,6 +144,7 @@ def test_a_stall_under_a_policy_shows_through_a_forwarded_port(demo, show):
             page.locator("#events li", has_text=re.compile("Worker 1 on .* stalled at step")).first.wait_for()
             assert row.locator("[data-name=Speed]").inner_text() == "0 samples/s"
             assert "No alerts" not in page.inner_text("#summary")
+            page.locator("h1.warn", has_text=re.compile(r"Training, \d workers? late")).wait_for()
             returns = page.locator("#events li", has_text=re.compile("Worker 1 on .* is back after"))
             earlier = returns.count()  # A busy machine has further stalls.
         finally:
@@ -229,7 +230,7 @@ def test_a_resumed_run_continues_the_earlier_one(demo, start, show, data):
     page = show((old.folder / "report.html").as_uri())
     assert page.inner_text("h1") == "Stopped" and "fastest" not in page.locator(".chip").all_inner_texts()
     assert page.evaluate("page.runs[0].summary.seconds_to_target") == summary["seconds_to_target"]
-    assert page.evaluate("page.runs[0].trainingSeconds") > summary["seconds"]
+    assert page.evaluate("page.runs[0].figures.seconds") > summary["seconds"]
 
 
 def test_a_run_waits_for_its_second_site(start, show):
@@ -238,3 +239,103 @@ def test_a_run_waits_for_its_second_site(start, show):
     wait_until(page, "page.runs[0]?.workers.some((worker) => worker.heard_seconds !== null)")
     assert page.inner_text("h1") == "Waiting for 1 of 2 hosts"
     assert set(page.locator("#machines td.machine .note").all_inner_texts()) == {"starting"}
+    assert "Speed-up" not in page.inner_text("#summary"), "no machine has all data"
+
+
+def test_the_alert_tells_a_lost_host_from_a_healthy_one_with_its_name(tmp_path, start, show):
+    script = tmp_path / "train.py"
+    script.write_text(endless_script())
+    slowly = ["-n", "1", "--step-floor-ms", "100"]
+    run = start("run", OPEN, "--min-machines", "2", *slowly, script)
+    other = start("join", run.said(r"paceline join (\S+)"), *slowly, script, host="second")
+    page = show(run.url())
+    wait_for_step(page, 5)
+    names = page.locator("#machines td.machine .state")
+    healthy, doomed = (name.split(" on ")[1] for name in names.all_inner_texts())
+    assert doomed.startswith(f"{healthy} (")
+    os.killpg(other.process.pid, signal.SIGKILL)
+    assert f"Worker 1 on {doomed} was lost" in page.inner_text("#alerts > .banner.bad .what")
+    assert names.last.inner_text() == f"worker 1 on {doomed}"
+
+
+def figure(page, label):
+    """Returns the value and the note of a figure at the top of the page."""
+    found = page.locator("#summary .figure", has=page.locator(".label", has_text=label))
+    return found.locator(".value").inner_text(), found.locator(".note").first.inner_text()
+
+
+def seconds_in(text):
+    units = {"ms": 0.001, "s": 1, "min": 60}
+    return sum(float(count) * units[unit] for count, unit in re.findall(r"([\d.]+) (ms|s|min)\b", text))
+
+
+def stop_and_compare_views(run, page, show, start):
+    """The terminal, `paceline status`, the dashboard and the report agree. Returns the training time."""
+    unit = wait_for("a throughput", lambda: figure(page, "Throughput")[1])
+    run.stop()
+    assert last_state(page) == "Stopped"
+    steps, time, seconds = re.search(
+        r"(?:steps|batches): +(\d+) in (([\d.]+)s.*), .*workers", run.log.read_text()
+    ).groups()
+    status = start("status")
+    assert status.process.wait(DEADLINE) == 0
+    assert status.said(r"\ntime +(.+)") == time
+    for view in (page, show((run.folder / "runs/latest/report.html").as_uri())):
+        assert view.inner_text("dt:text-is('time') + dd") == time
+        assert seconds_in(figure(view, "Training time")[0]) == pytest.approx(float(seconds), abs=0.55)
+        assert figure(view, "Progress")[1].replace(",", "").startswith(f"step {steps} of")
+        assert figure(view, "Speed-up")[0] == run.said(r"speed-up: +at most ([\d.]+)x") + "×"
+        rate, last_unit = figure(view, "Throughput")
+        assert last_unit == unit == "samples/s"
+        assert float(rate) == pytest.approx(float(status.said(r"throughput +([\d.]+) samples/s")), abs=1)
+        assert run.said(r"verdict: +([\w ]+)").strip().capitalize() in view.locator(".choice .chip").all_inner_texts()
+    return float(seconds)
+
+
+def test_all_views_of_a_run_and_of_its_resumption_agree(tmp_path, start, show):
+    script = tmp_path / "train.py"
+    script.write_text(
+        endless_script().replace("optimizer, loader)", "optimizer, loader, depends_on_iteration_count=False)")
+    )
+    options = ["--sync", "dssp", "-n", "2", "--step-floor-ms", "100", script]
+    run = start("run", *options)
+    page = show(run.url())
+    step = wait_for_step(page, 60)
+    earlier = stop_and_compare_views(run, page, show, start)
+
+    run = start("run", "--resume", "latest", *options)
+    page = show(run.url())
+    wait_until(page, "page.runs[0]?.status.phase === 'training'")
+    wait_for_step(page, wait_for_step(page, step) + 20)
+    os.kill(int((run.folder / "pid-1").read_text()), signal.SIGKILL)
+    moment = page.locator("#events li", has_text="was lost").locator("time").text_content()
+    assert (
+        page.locator("#alerts .banner", has_text="was lost").locator(".note").text_content().endswith(f"at {moment}")
+    )
+    so_far = seconds_in(figure(page, "ETA")[1])
+    wait_for_step(page, wait_for_step(page, step) + 20)
+    assert earlier < so_far < stop_and_compare_views(run, page, show, start)
+    loss = re.search(r"Worker 1 .* at ([\d.]+) s", page.inner_text("h3:text('What went wrong') + ul"))
+    minutes, seconds = map(int, moment.split(":"))
+    assert float(loss[1]) == pytest.approx(60 * minutes + seconds, abs=0.55)
+
+
+def test_the_report_of_a_simulation_has_the_means_and_the_winners_of_its_table(paceline, tmp_path, show):
+    words = "sim --compare dssp,lockstep,asp --cluster stalls --seeds 3 --steps 100 --report r.html"
+    printed = paceline(*words.split()).out
+    page = show((tmp_path / "r.html").as_uri())
+    assert page.inner_text("#summary .head .note").endswith("servers · means of seeds 1 to 3")
+    rows = re.findall(r"^(\S+) +([\d.]+) \(.*?\) +([\d.]+) +([\d.]+) \(", printed, re.M)
+    verdict = " ".join(printed.split("\n\n")[-1].split())
+    assert page.inner_text(".description") == verdict
+    winners = re.split(", | and ", re.split(" wins | tie ", verdict)[0])
+    cards = page.locator("#summary .figure").all()
+    times = page.locator("#results tr", has=page.locator("th:text-is('time')")).locator("td").all_inner_texts()
+    for (policy, rate, seconds, waiting), card, time in zip(rows, cards, times, strict=True):
+        assert float(card.locator(".value").inner_text()) == pytest.approx(float(rate), rel=1e-3)
+        shown = re.search(r"waits <?(\d+)%", card.inner_text())[1]
+        assert float(shown) == pytest.approx(float(waiting), abs=1)
+        assert time == f"{seconds}s"
+        assert (card.locator(".chip").count() == 1) == (policy in winners)
+    suffix = page.locator("#lanes h2").evaluate("heading => getComputedStyle(heading, '::after').content")
+    assert "seed 1" in suffix

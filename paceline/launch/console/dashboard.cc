@@ -54,7 +54,7 @@ Result<std::string> open_dashboard(monitoring::Monitor& monitor,
   auto url = monitor.serve(std::move(options));
   if (!url && dashboard) return fail_at(url.error(), "--dashboard");
   if (!url) {
-    notify(url.error().what);
+    warn(url.error().what);
     return "";
   }
   const std::string start = url->substr(0, url->rfind('=') + 1);

@@ -134,6 +134,7 @@ int supervised_with_terminal(const std::function<int(int supervisor)>& run) {
 }
 
 void notify(const std::string& text) { notify_about(text, {}); }
+void warn(const std::string& text) { notify("warning: " + text); }
 void notify_about(const std::string& text, core::Topic topic) {
   Display::instance().notify(text, topic);
 }

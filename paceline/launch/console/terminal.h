@@ -20,6 +20,8 @@ int supervised_with_terminal(const std::function<int(int supervisor)>& run);
 
 // Prints "paceline: TEXT" as a line that stays.
 void notify(const std::string& text);
+// Prints "paceline: warning: TEXT".
+void warn(const std::string& text);
 // Like notify(), but prints nothing if an alert has already reported the topic.
 void notify_about(const std::string& text, core::Topic topic);
 // Shows the status of a frame, and prints its new alerts.

@@ -1,13 +1,17 @@
 #include "paceline/monitoring/report/report.h"
 
 #include <algorithm>
+#include <functional>
+#include <map>
 #include <set>
 
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/figures.h"
 #include "paceline/monitoring/report/history/history.h"
 #include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/outcome_text.h"
 #include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/scores.h"
 #include "paceline/monitoring/report/summary.h"
@@ -134,6 +138,13 @@ std::string left_out(const Json& summary) {
   return join(parts);
 }
 
+std::string throughput(const Json& summary) {
+  const Json& figures = field(summary, "figures");
+  const std::optional<double> rate = number(figures, "throughput");
+  if (!rate) return {};
+  return cat(fixed(*rate, *rate < 100 ? 3 : 0), " ", text(figures, "throughput_unit"), "/s");
+}
+
 using Cell = std::string (*)(const Json& summary);
 struct Row {
   std::string_view head;
@@ -142,10 +153,10 @@ struct Row {
 
 constexpr Row kRows[] = {
     {"run", [](const Json& s) { return text(s, "run"); }},
-    {"speed-up", [](const Json& s) { return number(s, "workers") == 1 ? "" : speedup_text(s); }},
+    {"speed-up", speedup_text},
     {"same as one machine",
      [](const Json& s) -> std::string {
-       if (field(s, "mode").is_null() || field(s, "verdict").is_null()) return "";
+       if (field(s, "verdict").is_null()) return "";
        std::string verdict = text(s, "verdict");
        if (verdict == "similar" || verdict == "unchecked") return verdict;
        return field(s, "exact") == true ? "yes" : "no";
@@ -169,7 +180,8 @@ constexpr Row kRows[] = {
     {"recall", recall_text},
     {"best model", best_model_text},
     {"training loss", [](const Json& s) { return shown(number(s, "train_loss"), 4); }},
-    {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, "s"); }},
+    {"time", [](const Json& s) { return time_text(field(s, "figures")); }},
+    {"throughput", throughput},
     {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, "s"); }},
     {"samples", [](const Json& s) { return whole(number(s, "samples")); }},
     {"steps", [](const Json& s) { return counts_steps(s) ? whole(number(s, "batches")) : ""; }},
@@ -228,10 +240,12 @@ constexpr Row kRows[] = {
      }},
 };
 
-// The timeline also counts waits that the coordinator does not, such as those after a restart. All
-// views of a run show the timeline's share.
-Json with_timeline_waits(const ReportRun& run) {
-  Json summary = run.summary;
+// Returns the summary as all views show it: with its `figures`, and on the dashboard's clock.
+Json shown_summary(const ReportRun& run) {
+  if (!run.summary.is_object()) return run.summary;
+  Json summary = with_later_incidents(run.summary, clock_offset(run));
+  summary["figures"] = figures_json(run);
+  // The timeline also counts waits that the coordinator does not, such as those after a restart.
   const Json& workers = list(field(run.history, "status"), "workers");
   if (workers.empty() || workers.size() != list(summary, "wait_share").size()) return summary;
   summary["wait_share"] = list_of(workers, [](const Json& worker) {
@@ -245,7 +259,7 @@ Json with_timeline_waits(const ReportRun& run) {
 // Returns the table's cells. It leaves out the rows that are empty for all runs.
 std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> runs) {
   std::vector<std::vector<std::string>> rows;
-  const Json summaries = list_of(runs, with_timeline_waits);
+  const Json summaries = list_of(runs, shown_summary);
   for (const Row& row : kRows) {
     std::vector<std::string> cells{std::string(row.head)};
     for (const Json& summary : summaries) cells.push_back(row.cell(summary));
@@ -313,15 +327,6 @@ std::vector<std::string> loss_lines(const Json& summary) {
   return out;
 }
 
-// A new leader may count the summary's times from its own first step. The history's clock goes on.
-std::optional<double> training_time(const ReportRun& run) {
-  const auto seconds = number(run.summary, "seconds");
-  if (!seconds) return number(run.history, "seconds");
-  const double from_first_batch = number(field(run.summary, "time"), "run_seconds").value_or(0);
-  const double before = number(field(run.history, "clock"), "offset").value_or(0);
-  return std::max(*seconds, from_first_batch) + (run.is_joined ? 0 : before - resumed_seconds(run));
-}
-
 // Returns a sentence for the run's error, for doubts about its model, and for each alert, lost
 // process and skipped batch.
 std::vector<std::string> troubles(const Json& summary) {
@@ -346,8 +351,15 @@ std::string notes_text(const Json& summary) {
   std::string out;
   for (const std::string& remark : remark_lines(summary)) out += cat(remark, "\n");
   for (const std::string& trouble : troubles(summary))
-    out += cat("! ", printable_lines(trouble), "\n");
+    out += cat("warning: ", printable_lines(trouble), "\n");
   return out;
+}
+
+Json ranking_json(std::span<const ReportRun> runs) {
+  const Ranking ranking = rank_runs(runs);
+  return {{"measure", or_null(ranking.measure)},
+          {"values", list_of(ranking.values, [](const auto& value) { return or_null(value); })},
+          {"winners", list_of(std::span(ranking.order).first(ranking.winners), std::identity())}};
 }
 
 }  // namespace
@@ -356,26 +368,26 @@ std::string report_text(std::span<const ReportRun> runs) {
   Table table(std::vector<Table::Column>(runs.size() + 1));
   for (auto& cells : metric_rows(runs)) table.add(std::move(cells));
   std::string out = table.text();
-  for (const ReportRun& run : runs) out += notes_text(run.summary);
+  for (const ReportRun& run : runs) out += notes_text(shown_summary(run));
   return out;
 }
 
-std::string brief_text(const Json& summary, const std::string& report_file) {
-  const bool has_target = number(summary, "target_accuracy").has_value();
-  const bool has_only_loss = number(summary, "test_loss") && !number(summary, "test_accuracy");
-  const std::set<std::string> heads{has_target ? "time to target" : "training loss",
-                                    has_only_loss ? "test loss" : "test accuracy",
-                                    "R²",
-                                    "baseline",
-                                    "recall",
-                                    "best model",
-                                    "time",
-                                    "traffic saved"};
-  const ReportRun run{.summary = summary};
+std::string brief_text(const ReportRun& run, const std::string& report_file) {
+  // The time, the report and the model follow.
+  constexpr std::size_t kMaxScores = kClosingLines - 3;
+  const Json summary = shown_summary(run);
+  std::map<std::string, std::string> cells;
+  for (const auto& row : metric_rows({&run, 1})) cells[row.front()] = row.back();
+  if (number(summary, "test_accuracy")) cells.erase("test loss");
   Table table(std::vector<Table::Column>(2));
-  for (auto& cells : metric_rows({&run, 1})) {
-    if (heads.contains(cells.front())) table.add({cells.front() + ":", cells.back()});
+  std::size_t scores = 0;
+  for (const char* head : {"time to target", "test accuracy", "test loss", "R²", "baseline",
+                           "recall", "traffic saved", "training loss"}) {
+    if (cells.contains(head) && scores++ < kMaxScores) table.add({cat(head, ":"), cells[head]});
   }
+  const std::string best = best_model_text(summary);
+  const std::string time = cells.contains("time") ? cells["time"] : std::string(kNone);
+  table.add({"time:", cat(time, best.empty() ? "" : "; best model ", best)});
   if (!report_file.empty())
     table.add({"report:", cat(report_file, " (`paceline status` prints all metrics)")});
   return table.text() + notes_text(summary);
@@ -409,8 +421,8 @@ Json page_data(std::span<const ReportRun> runs) {
     entry["label"] = run.label.empty() ? labels[i] : run.label;
     entry["stale_seconds"] = nullptr;
     entry["state"] = state_json(field(entry, "status"), run.summary, std::nullopt);
-    entry["training_seconds"] = or_null(training_time(run));
-    entry["losses"] = loss_lines(run.summary);
+    entry["figures"] = figures_json(run);
+    entry["losses"] = loss_lines(shown_summary(run));
     entry["summary"] = run.summary;
     entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);
     Json& table = entry["table"] = Json::array();
@@ -424,6 +436,7 @@ Json page_data(std::span<const ReportRun> runs) {
   return {{"live", false},
           {"actions", Json::array()},
           {"problems", Json::array()},
+          {"ranking", ranking_json(runs)},
           {"runs", std::move(entries)}};
 }
 

@@ -16,7 +16,9 @@ struct ReportRun {
   Json history = {};        // From History::to_json().
   std::string name = {};    // If empty, the summary names the run.
   std::string label = {};   // Name in legends. If empty, the policy names the run.
-  bool is_joined = false;   // The summary includes runs that this one has resumed.
+  // The summary includes runs that this one has resumed, and has its incidents on the history's
+  // clock.
+  bool is_joined = false;
 };
 
 // Reads what the folder has. A file that is missing or damaged counts as empty.
@@ -30,8 +32,8 @@ Json page_data(std::span<const ReportRun> runs);
 
 // Returns the summaries as text for a terminal, with a column for each run.
 std::string report_text(std::span<const ReportRun> runs);
-// Returns the end of `paceline train`: three rows of that text, the report's file unless it is
+// Returns the end of `paceline train`: the main rows of that text, the report's file unless it is
 // empty, and a line for each trouble.
-std::string brief_text(const Json& summary, const std::string& report_file);
+std::string brief_text(const ReportRun& run, const std::string& report_file);
 
 }  // namespace paceline::monitoring

@@ -7,6 +7,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/figures.h"
 #include "paceline/monitoring/report/resumed.h"
 #include "paceline/monitoring/report/table.h"
 
@@ -75,7 +76,7 @@ TEST(DashboardDataTest, ARunAndItsResumptionAreOneTraining) {
   ASSERT_EQ(runs.size(), 2U);
   const Json run = page_data(runs).at("runs").at(0);
   EXPECT_EQ(run["summary"]["seconds_to_target"], 60.3);
-  EXPECT_DOUBLE_EQ(run["training_seconds"], 94.6);
+  EXPECT_DOUBLE_EQ(run["figures"]["seconds"], 94.6);
   EXPECT_EQ(run["curves"]["test_accuracy"]["seconds"], Json({20, 80, 89.6}));
   EXPECT_EQ(run["losses"].size(), 2U);
 }
@@ -84,7 +85,33 @@ TEST(DashboardDataTest, TheTrainingTimeIncludesEarlierCoordinators) {
   Json ended = summary("bsp");
   ended["time"] = {{"run_seconds", 5.8}};
   const std::vector<ReportRun> runs{{ended, ""}};
-  EXPECT_EQ(page_data(runs)["runs"][0]["training_seconds"], 84.6);
+  EXPECT_EQ(page_data(runs)["runs"][0]["figures"]["seconds"], 84.6);
+}
+
+TEST(DashboardDataTest, AResumedRunGoesOnWithTheTimeAndTheClockOfTheEarlierOne) {
+  Json later = summary("asp");
+  later.update(Json{{"resumed", "runs/r-bsp"}, {"seconds", 33}});
+  later["failures"][0]["at_seconds"] = 4;
+  const Json history = Json::parse(R"({"seconds": 118, "status": {"phase": "training"},
+      "clock": {"offset": 85, "resumed": 85, "earlier_seconds": 84.6}})");
+  EXPECT_DOUBLE_EQ(figures_json({.history = history})["seconds"], 117.6) << "while it trains";
+  const std::vector<ReportRun> alone{{later, "", history}};
+  EXPECT_THAT(report_text(alone), HasSubstr("117.6s (33.0s since the resume)"));
+  EXPECT_THAT(report_text(alone), HasSubstr("somebody at 89.0 s"));
+  const std::string joined = report_text(join_resumed({{summary("bsp"), ""}, alone[0]}));
+  for (const char* what : {"117.6s\n", "somebody at 31.4 s", "somebody at 89.0 s"})
+    EXPECT_THAT(joined, HasSubstr(what));
+}
+
+TEST(DashboardDataTest, RunsWithinOnePercentOfTheFastestOneTie) {
+  const auto ranking = [](const char* measure, const std::vector<Json>& values) {
+    std::vector<ReportRun> runs;
+    for (const Json& value : values) runs.push_back({.summary = {{measure, value}}});
+    return page_data(runs)["ranking"];
+  };
+  EXPECT_EQ(ranking("batches_per_second", {98, 99.5, 100})["winners"], Json({2, 1}));
+  EXPECT_EQ(ranking("seconds_to_target", {nullptr, 20, 10})["winners"], Json::array({2}));
+  EXPECT_EQ(ranking("seconds_to_target", {nullptr, nullptr})["measure"], nullptr);
 }
 
 TEST(DashboardDataTest, TheTerminalHasTheWaitsOfTheTimeline) {
@@ -120,7 +147,8 @@ TEST(ReportTextTest, NamesTheCodeAndWhoWasNotNeeded) {
   coded["bytes"] = {{"pushed", 30}, {"pulled", 70}, {"saved", 0}};
   EXPECT_THAT(text_of(coded), HasSubstr("no bytes"));
   coded["bytes"]["saved"] = 300;
-  EXPECT_THAT(brief_text(coded, ""), HasSubstr("300 B of 400 B in pushes and pulls (75.0%)"));
+  EXPECT_THAT(brief_text({.summary = coded}, ""),
+              HasSubstr("300 B of 400 B in pushes and pulls (75.0%)"));
 }
 
 TEST(ReportTextTest, CountsStepsInLockstepAndBatchesUnderAPolicy) {
@@ -144,7 +172,7 @@ TEST(ReportTextTest, SaysWhatWentWrong) {
   Json busy = summary("bsp");
   busy["target_problem"] = "it has skipped versions";
   EXPECT_THAT(text_of(busy), HasSubstr("88.0%: at most 60.3s"));
-  EXPECT_THAT(brief_text(busy, ""), HasSubstr("! it has skipped versions"));
+  EXPECT_THAT(brief_text({.summary = busy}, ""), HasSubstr("warning: it has skipped versions"));
   Json early = summary("bsp");
   early["seconds_to_target"] = early["test_accuracy"] = nullptr;
   EXPECT_THAT(text_of(early), HasSubstr("88.0%: never measured"));
@@ -180,10 +208,13 @@ TEST(ReportTextTest, SaysWhichVersionWasMeasured) {
 
 TEST(ReportTest, TheEndOfTrainLeavesOneLineForTheModelAndHidesNoTrouble) {
   Json run = summary("bsp");
-  EXPECT_THAT(brief_text(run, "r.html"), HasSubstr("! worker 1: killed"));
+  EXPECT_THAT(brief_text({.summary = run}, "r.html"), HasSubstr("warning: worker 1: killed"));
   run.erase("failures");
-  const std::string brief = brief_text(run, "r.html");
-  EXPECT_EQ(split(trim(brief), '\n').size(), 4U) << brief;
+  run.update(Json::parse(R"({"baseline_accuracy": 0.9, "best": {"samples": 8, "epoch": 2},
+      "classes": [{"samples": 90, "recall": 1}, {"samples": 1, "recall": 0}],
+      "bytes": {"pushed": 1, "saved": 9}})"));
+  const std::string brief = brief_text({.summary = run}, "r.html");
+  EXPECT_EQ(split(trim(brief), '\n').size(), 5U) << brief;
   EXPECT_THAT(brief, HasSubstr("88.90%"));
 }
 

@@ -4,6 +4,8 @@
 #include <filesystem>
 #include <utility>
 
+#include "paceline/monitoring/report/figures.h"
+
 namespace paceline::monitoring {
 namespace {
 
@@ -40,7 +42,29 @@ void prepend_summary(Json& later, const Json& earlier) {
     later["ledger"]["before"] = field(field(earlier, "ledger"), "before");
   later["resumed"] = field(earlier, "resumed");
   prepend_items(later, earlier, "accuracy", "seconds", shift);
-  prepend_items(later, earlier, "failures", "at_seconds", shift);
+}
+
+double own_seconds(const ReportRun& run) {
+  const Json figures = figures_json(run);
+  return number(figures, "own_seconds").value_or(number(figures, "seconds").value_or(0));
+}
+
+void prepend_run(ReportRun& later, const ReportRun& earlier) {
+  const double run_seconds = own_seconds(earlier) + own_seconds(later);
+  // Without the earlier history, the later run's clock has begun at 0.
+  const double gap =
+      resumed_seconds(later) > 0 ? 0 : resumed_seconds(earlier) + own_seconds(earlier);
+  const Json first = with_later_incidents(earlier.summary, clock_offset(earlier));
+  for (const char* name : {"alerts", "failures"})
+    prepend_items(later.summary, first, name, "at_seconds", clock_offset(later) + gap);
+  prepend_summary(later.summary, earlier.summary);
+  later.summary["run_seconds"] = run_seconds;
+  later.is_joined = true;
+  if (!later.history.is_object()) return;
+  // The later history has the earlier one already. The summary now begins where that one does.
+  Json& clock = later.history["clock"];
+  clock["resumed"] = resumed_seconds(earlier);
+  clock["earlier_seconds"] = field(field(earlier.history, "clock"), "earlier_seconds");
 }
 
 }  // namespace
@@ -53,11 +77,7 @@ std::vector<ReportRun> join_resumed(std::vector<ReportRun> runs) {
       ++i;
       continue;
     }
-    ReportRun& later = *std::ranges::find_if(runs, is_next);
-    prepend_summary(later.summary, runs[i].summary);
-    later.is_joined = true;
-    // The later history has the earlier one already. The summary now begins where that one does.
-    if (later.history.is_object()) later.history["clock"]["resumed"] = resumed_seconds(runs[i]);
+    prepend_run(*std::ranges::find_if(runs, is_next), runs[i]);
     runs.erase(runs.begin() + static_cast<std::ptrdiff_t>(i));
   }
   return runs;

@@ -37,6 +37,19 @@ bool is_behind(WorkerCondition condition) {
   return condition == WorkerCondition::Late || condition == WorkerCondition::CatchingUp;
 }
 
+// A run may train on without a stalled worker, but it is not healthy then.
+RunState training_state(const Json& status) {
+  const auto behind = std::ranges::count_if(
+      list(status, "workers"), [](const Json& worker) { return is_behind(condition_of(worker)); });
+  if (behind > 0) {
+    const std::string workers = counted(static_cast<std::size_t>(behind), "worker");
+    return {"training", cat("training, ", workers, " late"), "warn"};
+  }
+  const bool has_alert = std::ranges::any_of(
+      list(status, "alerts"), [](const Json& alert) { return field(alert, "active") != false; });
+  return {"training", "training", has_alert ? "warn" : "good"};
+}
+
 // All workers go at the end of a run, so their last condition says nothing.
 Json worker_state_json(const Json& worker, const RunState& run, bool has_alert) {
   using enum WorkerCondition;
@@ -71,6 +84,7 @@ RunState run_state(const Json& status, const Json& summary, std::optional<double
     const std::uint64_t wanted = whole_number(status, "min_hosts");
     return {"waiting", cat("waiting for ", missing, " of ", wanted, " hosts"), "warn"};
   }
+  if (phase == "training") return training_state(status);
   return {phase, phase, phase == "waiting" || phase == "silent" ? "warn" : "good"};
 }
 
@@ -113,8 +127,6 @@ Json state_json(const Json& status, const Json& summary, std::optional<double> s
   Json workers = list_of(list(status, "workers"), [&](const Json& worker) {
     return worker_state_json(worker, run, alerted.contains(number(worker, "rank").value_or(0)));
   });
-  const bool has_stall = std::ranges::any_of(
-      workers, [](const Json& worker) { return field(worker, "behind") == true; });
   const bool is_current = !run.is_over && run.tone == "good";
   if (!run.text.empty())
     run.text[0] = static_cast<char>(std::toupper(static_cast<unsigned char>(run.text[0])));
@@ -122,7 +134,7 @@ Json state_json(const Json& status, const Json& summary, std::optional<double> s
           {"text", run.text},
           {"tone", is_current ? "good.live" : run.tone},
           {"over", run.is_over},
-          {"calm", is_current && alerted.empty() && !has_stall},
+          {"calm", is_current && alerted.empty()},
           {"workers", std::move(workers)}};
 }
 

@@ -41,6 +41,8 @@ TEST(RunStateTest, ARunWithALateWorkerIsNotCalm) {
   EXPECT_EQ(state_json(status, {}, 6)["text"], "Silent");
   status["workers"][0]["state"] = "late";
   EXPECT_EQ(state_json(status, {}, 0)["calm"], false);
+  EXPECT_EQ(state_json(status, {}, 0)["text"], "Training, 1 worker late");
+  EXPECT_EQ(state_json(status, {}, 0)["tone"], "warn");
   EXPECT_EQ(state_json(status, {}, 0)["workers"][0]["tone"], "warn");
 }
 

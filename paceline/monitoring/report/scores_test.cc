@@ -40,17 +40,18 @@ TEST(ScoresTest, DescribeTheBestModelsFile) {
   EXPECT_EQ(summary["r2"], 0.75);
   EXPECT_EQ(summary["model_file"], "checkpoints/best.safetensors");
   EXPECT_EQ(summary["last_model_file"], "checkpoints/final.safetensors");
-  const std::string brief = brief_text(summary, "");
+  const std::string brief = brief_text({.summary = summary}, "");
   EXPECT_THAT(brief, HasSubstr("at epoch 2.0 (200 samples); the run stopped early, after 400"));
   EXPECT_THAT(brief, HasSubstr("loss 2.0000 (always predicting the mean)"));
-  EXPECT_THAT(brief, Not(HasSubstr("!")));
+  EXPECT_THAT(brief, Not(HasSubstr("warning")));
 }
 
 TEST(ScoresTest, NeverClaimAModelWhoseFileIsLost) {
   const Json summary = summary_of({}, {});
   EXPECT_EQ(summary["test_loss"], 0.9);
   EXPECT_EQ(summary["model_file"], "checkpoints/final.safetensors");
-  EXPECT_THAT(brief_text(summary, ""), HasSubstr("after 200 samples had a lower test loss, 0.5"));
+  EXPECT_THAT(brief_text({.summary = summary}, ""),
+              HasSubstr("after 200 samples had a lower test loss, 0.5"));
 }
 
 TEST(ScoresTest, SayWhatALostMachineHasCost) {
@@ -59,9 +60,9 @@ TEST(ScoresTest, SayWhatALostMachineHasCost) {
   core::RunStats stats;
   stats.model.optimizer_problem = "the optimizer starts with an empty state";
   const Json summary = summary_json(config, stats, {.remote_best = {{"h0", 0.25}}});
-  const std::string brief = brief_text(summary, "");
-  EXPECT_THAT(brief, HasSubstr("! h0 has a better model, with a test loss of 0.2500"));
-  EXPECT_THAT(brief, HasSubstr("! the optimizer starts with an empty state"));
+  const std::string brief = brief_text({.summary = summary}, "");
+  EXPECT_THAT(brief, HasSubstr("warning: h0 has a better model, with a test loss of 0.2500"));
+  EXPECT_THAT(brief, HasSubstr("warning: the optimizer starts with an empty state"));
 }
 
 TEST(ScoresTest, ShowThatAModelMissesTheRareClass) {
@@ -70,10 +71,10 @@ TEST(ScoresTest, ShowThatAModelMissesTheRareClass) {
                  .baseline_accuracy = 0.99,
                  .baseline_loss = 0.1};
   const core::EvaluationStats scores{.accuracy = 0.99, .loss = 0.2, .recall = {1, 0, std::nan("")}};
-  const std::string brief = brief_text(summary_of(data, scores), "");
+  const std::string brief = brief_text({.summary = summary_of(data, scores)}, "");
   EXPECT_THAT(brief, HasSubstr("accuracy 99.00% (always predicting the most frequent class)"));
   EXPECT_THAT(brief, HasSubstr("'maybe' not tested · 'yes' 0.0% · 'no' 100.0%"));
-  EXPECT_THAT(brief, HasSubstr("! the model is no better than always predicting"));
+  EXPECT_THAT(brief, HasSubstr("warning: the model is no better than always predicting"));
   data.class_counts = {400, 100, 100};
   EXPECT_EQ(recall_text(summary_of(data, scores)), "");
 }

@@ -11,9 +11,10 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/figures.h"
 #include "paceline/monitoring/report/frame.h"
+#include "paceline/monitoring/report/outcome_text.h"
 #include "paceline/monitoring/report/run_state.h"
-#include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/table.h"
 
 namespace paceline::monitoring {
@@ -106,8 +107,8 @@ std::string speed_words(const Json& status) {
 }
 
 std::string speedup_words(const Json& status) {
-  const auto speedup = number(status, "speedup");
-  if (!speedup || list(status, "workers").size() < 2) return {};
+  const auto speedup = shown_speedup(status);
+  if (!speedup) return {};
   return cat("est. speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2), "x");
 }
 
@@ -331,7 +332,7 @@ std::string block_headline(const Json& status, const Window& window) {
   const RunState state = run_state(status, {}, 0);
   line.add("paceline", kSgrBold)
       .add(" ")
-      .add(state.text, state.name == "training" ? kSgrGreen : kSgrYellow);
+      .add(state.text, state.name == "training" && state.tone == "good" ? kSgrGreen : kSgrYellow);
   const auto progress = number(status, "progress");
   if (progress && line.room() >= 26) {
     const std::size_t spare = line.room() - std::min(line.room(), kWordsBehindBar);
@@ -479,7 +480,7 @@ std::string progress_line(const Json& status) {
                    "  "));
 }
 
-std::string status_report(const Json& status) {
+std::string status_report(const Json& status, double offset) {
   std::string report;
   const auto line = [&](const std::string& label, std::vector<std::string> parts) {
     const std::string words = joined_words(std::move(parts), ", ");
@@ -499,10 +500,10 @@ std::string status_report(const Json& status) {
   const std::optional<double> age = number(status, "age_seconds");
   line("phase", {text(status, "phase"),
                  age ? cat("the last status is ", rough_duration(*age), " old") : ""});
-  line("elapsed", {rough_duration(number(status, "seconds").value_or(0))});
+  line("elapsed", {rough_duration(offset + number(status, "seconds").value_or(0))});
   line("progress", {progress_words(status), step_words(status), time_left_words(status)});
   line("speed", {speed_words(status)});
-  line("speed-up", {list(status, "workers").size() > 1 ? speedup_text(status) : ""});
+  line("speed-up", {speedup_text(status)});
   line("plan", {text(status, "reason")});
   for (const std::string& remark : remark_lines(status)) line("note", {remark});
   line("metrics", metrics);
@@ -512,7 +513,8 @@ std::string status_report(const Json& status) {
   line("checkpoint", {saved ? cat(rough_duration(*saved), " ago") : ""});
   report += cat("\n", machines_table(status), workers_table(status), partitions_table(status));
   if (!list(status, "alerts").empty()) report += "\n";
-  for (const std::string& alert : alert_lines(status)) report += cat("! ", printable(alert), "\n");
+  for (const std::string& alert : alert_lines(with_later_incidents(status, offset)))
+    report += cat("warning: ", printable(alert), "\n");
   return report;
 }
 
@@ -558,7 +560,8 @@ std::vector<std::string> AlertFilter::news(const Json& status) {
     const auto notice = std::ranges::find_if(
         notices_, [&](const Notice& each) { return reports_alert(each.text, each.topic, alert); });
     if (notice == notices_.end()) {
-      lines.push_back(cat(printable(what), fix.empty() ? "" : "\n  fix: ", printable(fix)));
+      lines.push_back(
+          cat("warning: ", printable(what), fix.empty() ? "" : "\n  fix: ", printable(fix)));
       // The notice of a loss also says how the run goes on, so it is printed in any case.
       if (text(alert, "kind") != "lost") remember_recent(printed_, alert);
       continue;

@@ -18,8 +18,8 @@ namespace paceline::monitoring {
 // It omits what is unknown, so it is empty before the first step.
 std::string progress_line(const Json& status);
 
-// Returns what `paceline status` prints.
-std::string status_report(const Json& status);
+// Returns what `paceline status` prints. `offset` is the run's clock_offset().
+std::string status_report(const Json& status, double offset = 0);
 
 struct Window {
   std::size_t columns = 80;

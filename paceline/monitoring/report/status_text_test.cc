@@ -94,7 +94,7 @@ TEST(StatusTextTest, PrintsEachAlertAndItsFixOnce) {
   alerts.push_back(active_alert("lost", 2, "worker 2 on laptop was lost", "Read its log"));
   alerts.push_back(active_alert("hang", 3, "worker 3 hangs", "Read its stack"));
   EXPECT_THAT(filter.news(status), ElementsAre("fix for worker 2: Read its log",
-                                               "worker 3 hangs\n  fix: Read its stack"));
+                                               "warning: worker 3 hangs\n  fix: Read its stack"));
   EXPECT_FALSE(filter.admits("worker 3 hangs. Read its stack"));
   alerts.push_back(active_alert("silent", 4, "worker 4 on laptop has stopped answering", ""));
   EXPECT_EQ(filter.news(status).size(), 1U);

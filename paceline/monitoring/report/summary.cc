@@ -13,19 +13,13 @@
 #include "paceline/compression/compressor.h"
 #include "paceline/core/alerts.h"
 #include "paceline/core/verdict.h"
+#include "paceline/monitoring/report/estimate.h"
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/scores.h"
 #include "paceline/monitoring/report/stalls.h"
 
 namespace paceline::monitoring {
 namespace {
-
-// Returns the time from the first release to the last update, if there was an update.
-std::optional<double> seconds_of(const core::RunStats& stats) {
-  if (stats.pushes.applied == 0 && stats.samples.applied <= stats.samples.before)
-    return std::nullopt;
-  return to_seconds(stats.last_applied - stats.started);
-}
 
 Json staleness_json(const core::RunStats& stats) {
   if (stats.pushes.staleness.empty()) return {{"p50", nullptr}, {"p95", nullptr}, {"max", nullptr}};
@@ -210,75 +204,6 @@ Json evaluation_json(const store::RunSpec& config, const core::RunStats& stats,
           {"loss", or_null(evaluation.loss)}};
 }
 
-// Returns the seconds that a user's stopwatch shows for a script's training.
-double script_seconds(const core::RunStats& stats) {
-  double seconds =
-      std::max(seconds_of(stats).value_or(0), stats.lockstep ? stats.lockstep->times.run : 0);
-  for (const core::WorkerStats& worker : stats.workers)
-    seconds = std::max(seconds, worker.timing.run_seconds);
-  return seconds;
-}
-
-// Alone, the fastest machine would make all steps, and also validate and save. The main script
-// reports that side work, which counts at the fastest machine's speed. The side work is an
-// estimate, so the sum of the workers' speeds limits the result.
-std::optional<double> script_speedup_of(const core::RunStats& stats) {
-  std::optional<double> fastest_step;
-  double side_steps = 0;
-  double steps_per_second = 0;  // of all workers together
-  for (const core::WorkerStats& worker : stats.workers) {
-    const double step = worker.cost.batch;
-    if (step == 0) continue;
-    fastest_step = std::min(fastest_step.value_or(step), step);
-    steps_per_second += 1 / step;
-    side_steps = std::max(side_steps, worker.timing.side_seconds / step);
-  }
-  const double seconds = script_seconds(stats);
-  if (!fastest_step || seconds <= 0 || stats.samples.applied <= stats.samples.before) return {};
-  const auto steps = static_cast<double>(stats.samples.applied - stats.samples.before);
-  return std::min((steps + side_steps) / seconds, steps_per_second) * *fastest_step;
-}
-
-// Under a policy, this compares the times for the same samples. Stale gradients and fewer steps
-// may cost learning, so that is only an upper bound.
-std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
-  if (stats.lockstep) return stats.lockstep->speedup;
-  if (!core::could_train_alone(stats)) return std::nullopt;
-  if (config.is_script()) return script_speedup_of(stats);
-  const double seconds = seconds_of(stats).value_or(0);
-  double fastest = 0;
-  for (const core::WorkerStats& worker : stats.workers) {
-    const auto samples = static_cast<double>(worker.steps * config.train.batch_size);
-    // `busy` also counts steps that the run has not applied.
-    const double busy = std::min(to_seconds(worker.busy), seconds);
-    if (busy > 0) fastest = std::max(fastest, samples / busy);
-  }
-  const double alone = fastest * seconds;
-  // Under a code a step has several batches, so a worker's steps do not show its speed.
-  if (alone <= 0 || config.code.scheme != "none" || stats.batches_per_step > 1) return std::nullopt;
-  return static_cast<double>(stats.samples.applied - stats.samples.before) / alone;
-}
-
-std::optional<std::uint64_t> samples_missing(const core::RunStats& stats) {
-  if (!stats.lockstep) return std::nullopt;
-  const core::LockstepStats& lockstep = *stats.lockstep;
-  return lockstep.samples > 0 && lockstep.global_batch > 0
-             ? lockstep.backlog * lockstep.samples / lockstep.global_batch
-             : lockstep.backlog;
-}
-
-std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core::RunStats& stats) {
-  if (!config.is_script()) return stats.samples.applied;
-  if (!stats.lockstep || stats.lockstep->samples == 0) return std::nullopt;
-  const std::uint64_t planned = stats.samples.applied * stats.lockstep->samples;
-  return planned - std::min(planned, *samples_missing(stats));
-}
-
-std::uint64_t batches_of(const store::RunSpec& config, const core::RunStats& stats) {
-  if (config.is_script()) return stats.samples.applied;
-  return (stats.samples.applied + config.train.batch_size - 1) / config.train.batch_size;
-}
-
 Json machine_json(const core::WorkerStats& worker) { return or_null(worker.machine); }
 
 Json links_json(const core::RunStats& stats) {
@@ -287,19 +212,6 @@ Json links_json(const core::RunStats& stats) {
     return {{"round_trip_seconds", worker.link->round_trip},
             {"bytes_per_second", worker.link->bytes_per_second}};
   });
-}
-
-// Describes the slowest link, if it is long or limits the run.
-std::string links_text(const core::RunStats& stats) {
-  core::LinkStats slowest{.bytes_per_second = HUGE_VAL};
-  for (const core::WorkerStats& worker : stats.workers) {
-    if (!worker.link) continue;
-    slowest.round_trip = std::max(slowest.round_trip, worker.link->round_trip);
-    slowest.bytes_per_second = std::min(slowest.bytes_per_second, worker.link->bytes_per_second);
-  }
-  if (slowest.round_trip < core::kLongRoundTrip && stats.bytes.advice.empty()) return {};
-  return cat(core::to_string(slowest), " on the slowest link",
-             stats.bytes.advice.empty() ? "" : ". ", stats.bytes.advice);
 }
 
 Json alerts_json(const core::RunStats& stats) {
@@ -314,141 +226,6 @@ Json alerts_json(const core::RunStats& stats) {
 }
 
 using core::Assessment;
-
-std::string audits_text(const core::RunStats& stats) {
-  const core::AuditStats audits = stats.lockstep ? stats.lockstep->audits : stats.pushes.audits;
-  if (audits.passed + audits.failed == 0) return "";
-  if (audits.passed == 0 && !audits.shared) return "batches not split after an audit";
-  std::string text = cat(counted(audits.passed, "audit"), " passed");
-  if (audits.tolerance >= 0.01) text += cat(" within ", fixed(100 * audits.tolerance, 0), "%");
-  if (audits.failed > 0) text += cat(", ", audits.failed, " failed");
-  if (audits.failed == 0 && audits.shared) text += cat(", up to step ", audits.shared->begin);
-  return text;
-}
-
-std::string causes_text(const Assessment& found) {
-  std::vector<std::string> causes;
-  for (const core::Difference& difference : found.differences) {
-    std::ranges::replace(causes.emplace_back(difference.kind), '_', ' ');
-  }
-  return join(causes, " and ");
-}
-
-// The run cannot see all that a script does, so a good verdict claims only what the run has
-// checked.
-std::string verdict_text(const Assessment& found, const core::RunStats& stats) {
-  using enum Assessment::Verdict;
-  const std::string audits = audits_text(stats);
-  const std::string aside = audits.empty() ? "" : cat(" (", audits, ")");
-  if (found.verdict == Unchecked) return "unchecked, may differ from one machine" + aside;
-  if (found.verdict == Different) return "different from one machine" + aside;
-  return cat(found.verdict == Same ? "same as" : "similar to", " one machine, as far as checked (",
-             samples_missing(stats) == 0U ? "no samples missing, " : "",
-             audits.empty() ? "no audit needed" : audits, ")",
-             found.verdict == Similar ? "; differs in " + causes_text(found) : "");
-}
-
-double computed_samples(const core::RunStats& stats) {
-  double all = 0;
-  for (const core::WorkerStats& worker : stats.workers)
-    all += static_cast<double>(worker.applied.samples);
-  return all;
-}
-
-constexpr std::size_t kMaxShares = 8;
-
-// A worker does not count if its share shows as 0%. It may have taken part only in an audit.
-// On partitioned data, even the smallest share is needed.
-std::size_t active_workers(const core::RunStats& stats) {
-  const double min_samples =
-      stats.workers.size() <= kMaxShares ? 0.005 * computed_samples(stats) : 0;
-  return static_cast<std::size_t>(std::ranges::count_if(stats.workers, [&](const auto& worker) {
-    return static_cast<double>(worker.applied.samples) > min_samples ||
-           (!stats.partitions.empty() && worker.steps > 0);
-  }));
-}
-
-// Returns words such as "1200 in 45.2s, 2 workers". Lockstep counts steps, and a policy batches.
-std::string work_text(const core::RunStats& stats, const Json& status) {
-  const std::size_t workers = stats.workers.size();
-  const std::size_t active = active_workers(stats);
-  const core::SampleCounts& counts = stats.samples;
-  const auto batches =
-      static_cast<double>(counts.applied - std::min(counts.before, counts.applied));
-  const double batches_per_step = std::max(1.0, number(status, "batches_per_step").value_or(1));
-  // A worker's steps count when its round ends, so a short run may know none.
-  std::string line =
-      cat(fixed(stats.lockstep ? batches / batches_per_step : batches, 0), " in ",
-          fixed(script_seconds(stats), 1), "s, ",
-          active > 0 && active < workers ? cat(active, " of ") : "", counted(workers, "worker"));
-  if (counts.again.all() > 0) line += cat(", ", counts.again.all(), " repeated");
-  if (counts.skipped > 0) line += cat(", ", counts.skipped, " skipped");
-  return line;
-}
-
-// Returns each worker's share of the samples, such as "60% 40%".
-std::string shares_text(const core::RunStats& stats) {
-  if (active_workers(stats) < 2 || stats.workers.size() > kMaxShares) return {};
-  const double all = computed_samples(stats);
-  std::vector<std::string> shares;
-  for (const core::WorkerStats& worker : stats.workers)
-    shares.push_back(cat(fixed(100 * static_cast<double>(worker.applied.samples) / all, 0), "%"));
-  return join(shares, " ");
-}
-
-// The causes are estimates, so each one gets at most the time that is still unexplained.
-Json time_json(const core::RunTimes& times) {
-  constexpr double kGoodShare = 0.8;
-  double left = std::max(0.0, times.run - times.ideal);
-  Json lost;
-  std::vector<std::string> causes;
-  const auto add = [&](const char* name, double estimate, const char* words) {
-    const double seconds = std::clamp(estimate, 0.0, left);
-    left -= seconds;
-    lost[name] = seconds;
-    const std::string shown = fixed(seconds, 1);
-    if (seconds >= 0.01 * times.run && shown != "0.0")
-      causes.push_back(cat(words, " ", shown, "s"));
-  };
-  add("start", times.start, "start-up");
-  add("exchange", times.exchange, "communication");
-  add("waiting", left, "idle time and serial work");
-  const double possible = times.alone / times.ideal;
-  const std::string line = cat("ideal speed-up ", fixed(possible, 2), "x; lost to ", join(causes));
-  const bool is_poor = possible > 1.005 && times.ideal < kGoodShare * times.run;
-  return {{"run_seconds", times.run},
-          {"alone_seconds", times.alone},
-          {"possible_speedup", possible},
-          {"lost_seconds", lost},
-          {"text", is_poor && !causes.empty() ? Json(line) : Json()}};
-}
-
-void add_line(std::vector<std::string>& lines, const char* label, const std::string& words) {
-  constexpr std::size_t kLabelWidth = 10;
-  if (!words.empty()) lines.push_back(padded(label, kLabelWidth) + words);
-}
-
-// A reason that follows from the way of training, such as merging, is expected. It continues the
-// verdict's line. Any other reason needs the user's attention, and gets a line of its own.
-void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
-                       const core::RunStats& stats) {
-  const std::size_t verdict = lines.size();
-  add_line(lines, "verdict:", verdict_text(found, stats));
-  const auto explain = [&](const char* label, const std::string& kind, const std::string& words) {
-    if (kind == "local_steps" || kind == "whole_batches" || kind == "policy") {
-      lines[verdict] += cat("; ", printable(words));
-    } else {
-      add_line(lines, label, printable(words));
-    }
-  };
-  // Advice follows the first sentence, and the run has shown it in a warning.
-  for (const core::Difference& reason : found.differences) {
-    const std::size_t end = reason.kind == core::kEdit ? std::string::npos : reason.text.find(". ");
-    if (!core::is_statistical(reason)) explain("reason:", reason.kind, reason.text.substr(0, end));
-  }
-  for (const core::Difference& reason : found.unchecked)
-    explain("doubt:", reason.kind, reason.text);
-}
 
 Json difference_json(const core::Difference& difference) {
   return {{"kind", difference.kind}, {"text", difference.text}};
@@ -475,9 +252,10 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
                    std::optional<double> logged_loss) {
   const std::optional<core::LockstepStats>& lockstep = stats.lockstep;
   Json out;
+  out["run_seconds"] = seconds_of(stats) ? Json(run_seconds(stats)) : Json();
   out["speedup"] = or_null(speedup_of(config, stats));
   const bool is_timed = lockstep && lockstep->speedup && lockstep->times.ideal > 0;
-  out["time"] = is_timed ? time_json(lockstep->times) : Json();
+  out["time"] = is_timed ? lost_time_json(lockstep->times) : Json();
   // A verdict compares the run with its script alone, and a C++ model has no script.
   const Assessment found =
       lockstep || config.is_script() ? core::assess(stats) : Assessment{std::nullopt};
@@ -494,6 +272,9 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["links"] = links_json(stats);
   out["layers"] = list_of(stats.model.layers, layer_json);
   out["batches"] = batches_of(config, stats);
+  const auto batch_size =
+      static_cast<std::uint64_t>(std::min(samples_in_batch(config, stats), 1e18));
+  out["batch_size"] = batch_size > 0 ? Json(batch_size) : Json();
   out["samples"] = or_null(samples_of(config, stats));
   out["samples_missing"] = or_null(samples_missing(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
@@ -514,97 +295,19 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   return out;
 }
 
-bool learns_as_alone(const Json& training) {
-  return field(training, "exact") == true || text(training, "verdict") == "similar";
-}
-
-std::string speedup_text(const Json& training) {
-  const std::optional<double> speedup = number(training, "speedup");
-  if (!speedup) return {};
-  return cat(learns_as_alone(training) ? "" : "at most ", fixed(*speedup, 2),
-             "x (estimated, vs. the fastest machine alone)");
-}
-
-double transferred_bytes(const Json& training) {
-  const Json& bytes = field(training, "bytes");
-  return number(bytes, "pushed").value_or(0) + number(bytes, "pulled").value_or(0);
-}
-
-std::string saved_bytes_text(const Json& training) {
-  const std::optional<double> saved = number(field(training, "bytes"), "saved");
-  const double transferred = transferred_bytes(training);
-  if (!saved || transferred <= 0) return {};
-  if (*saved <= 0) return "no bytes";
-  const double plain = transferred + *saved;
-  return cat(bytes_text(*saved), " of ", bytes_text(plain), " in pushes and pulls (",
-             fixed(100 * *saved / plain, 1), "%)");
-}
-
-std::vector<std::string> remark_lines(const Json& training) {
-  const std::string stalls = stalls_text(training);
-  if (field(training, "mode").is_null())
-    return stalls.empty() ? std::vector<std::string>{} : std::vector{stalls};
-  std::vector<std::string> lines{stalls, printable(text(field(training, "time"), "text"))};
-  for (const Json& difference : list(training, "differences")) {
-    const core::Difference reason{text(difference, "kind"), text(difference, "text")};
-    if (!core::is_statistical(reason)) lines.push_back(cat("not exact: ", printable(reason.text)));
+core::RunStats with_host_names(core::RunStats stats, const Json& workers) {
+  for (const Json& worker : workers) {
+    const std::uint64_t rank = whole_number(worker, "rank");
+    const std::string host = printable(text(worker, "host"));
+    if (rank < stats.workers.size() && !stats.workers[rank].machine.empty() && !host.empty())
+      stats.workers[rank].machine = host;
   }
-  for (const Json& reason : list(training, "unchecked"))
-    lines.push_back(cat("unchecked: ", printable(text(reason, "text"))));
-  std::erase(lines, "");
-  return lines;
+  return stats;
 }
 
-std::vector<std::string> alert_lines(const Json& training) {
-  std::vector<std::string> lines;
-  for (const Json& alert : list(training, "alerts")) {
-    const double at = number(alert, "at_seconds").value_or(0);
-    const std::string fix = field(alert, "active") == true ? text(alert, "fix") : "";
-    lines.push_back(cat(at > 0 ? cat("at ", fixed(at, 1), " s: ") : "", text(alert, "text"),
-                        fix.empty() ? "" : ". ", fix,
-                        field(alert, "active") == false ? " (over)" : ""));
-  }
-  return lines;
-}
-
-double training_seconds(const core::RunStats& stats) {
-  const bool is_under_way = stats.training && stats.phase < core::Phase::Finishing;
-  return is_under_way ? to_seconds(stats.now - stats.started) : seconds_of(stats).value_or(0);
-}
-
-std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
-                                       const std::string& model, const Json& status,
-                                       std::size_t room) {
-  const Json training = training_json(config, stats);
-  const Assessment found = core::assess(stats);
-  std::vector<std::string> lines;
-  add_line(lines, stats.lockstep ? "steps:" : "batches:",
-           found.verdict ? work_text(stats, status) : "none completed");
-  if (found.verdict && stats.workers.size() > 1) {
-    add_line(lines, "speed-up:", speedup_text(training));
-    add_line(lines, "shares:", shares_text(stats));
-  }
-
-  constexpr std::size_t kVerdictAndModel = 2;
-  const auto add_detail = [&](const char* label, const std::string& words) {
-    if (lines.size() + kVerdictAndModel < room) add_line(lines, label, words);
-  };
-  if (const std::string saved = saved_bytes_text(training); !saved.empty())
-    add_detail("traffic:", cat("saved ", saved));
-  add_detail("time:", text(field(training, "time"), "text"));
-
-  add_line(lines, "network:", links_text(stats));
-  add_line(lines, "stalls:", stalls_text(training));
-  if (!stats.alerts.empty())
-    add_line(lines, "alerts:", cat("`paceline status` lists ", stats.alerts.size()));
-  if (found.verdict && (stats.lockstep || config.is_script()))
-    add_verdict_lines(lines, found, stats);
-  add_line(lines, "model:", model);
-  return lines;
-}
-
-Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
+Json summary_json(const store::RunSpec& config, const core::RunStats& reported,
                   const RunOutcome& outcome) {
+  const core::RunStats stats = with_host_names(reported, list(outcome.status, "workers"));
   const std::optional<double> seconds = seconds_of(stats);
   const auto wait_share = [&](const core::WorkerStats& worker) -> Json {
     if (!seconds || *seconds <= 0) return nullptr;

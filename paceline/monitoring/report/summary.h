@@ -63,35 +63,14 @@ bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
 // many batches and samples it has trained, and its alerts.
 Json training_json(const store::RunSpec& config, const core::RunStats& stats,
                    std::optional<double> logged_loss = {});
-// Returns true if these fields show no difference other than random draws and batch norm.
-bool learns_as_alone(const Json& training);
-// Turns these fields into "2.31x (vs. the fastest machine alone)". It begins with "at
-// most" unless learns_as_alone(), and is empty if the speed-up is not known.
-std::string speedup_text(const Json& training);
-double transferred_bytes(const Json& training);  // Pushes and pulls together.
-// Returns a text such as "90 MB of 100 MB in pushes and pulls (90.0%)". It is empty without a
-// gradient code or quantization.
-std::string saved_bytes_text(const Json& training);
-// Returns sentences on the stalls in these fields, and on why a run in lockstep is not exact.
-std::vector<std::string> remark_lines(const Json& training);
-// Returns a sentence for each alert in these fields.
-std::vector<std::string> alert_lines(const Json& training);
 
-// Returns the time from the first release until now, or until the last update if training is over.
-double training_seconds(const core::RunStats& stats);
-
-// A script's run in which nothing went wrong ends with at most this number of lines.
-constexpr std::size_t kClosingLines = 6;
-// Returns the labelled lines with which a script's run ends. `model` says where the model is.
-// `status` is the last status of the run. The details "traffic:" and "time:" appear only if they
-// fit into `room` lines. Lines about trouble always appear, and do not count.
-std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
-                                       const std::string& model, const Json& status = {},
-                                       std::size_t room = kClosingLines);
+// Two hosts may have one name. Returns the statistics with the unique names that a status gives
+// its `workers`.
+core::RunStats with_host_names(core::RunStats stats, const Json& workers);
 
 // Returns the content of summary.json, which `train --json` prints too. A field that does not apply
 // is null.
-Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
+Json summary_json(const store::RunSpec& config, const core::RunStats& reported,
                   const RunOutcome& outcome);
 std::string summary_text(const Json& summary);  // Indented, with a final newline.
 // Returns Code::NotFound before the run's end, and Code::Corruption if the file is not a summary.

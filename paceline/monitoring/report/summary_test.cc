@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/outcome_text.h"
 #include "paceline/monitoring/report/report.h"
 
 namespace paceline::monitoring {
@@ -60,6 +61,13 @@ core::RunStats ended() {
   stats.target_reached = 5s;
   stats.model.sha256 = "ab12";
   return stats;
+}
+
+std::vector<std::string> closing_lines(const store::RunSpec& config, const core::RunStats& stats,
+                                       const std::string& model, const Json& history = {},
+                                       std::size_t room = kClosingLines) {
+  const ReportRun run{.summary = summary_json(config, stats, {}), .history = history};
+  return outcome_lines(config, stats, run, model, room);
 }
 
 TEST(SummaryTest, HasTheFieldsOfTheContract) {
@@ -237,6 +245,36 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   EXPECT_TRUE(summary["policy"].is_null());
 }
 
+TEST(SummaryTest, AllViewsShowTheStopwatchsTimeAndTheVerdictOfAPolicy) {
+  store::RunSpec script = store::script_defaults();
+  script.model.script = "train.py";
+  core::RunStats stats = ended();
+  stats.start = R"({"batch_size": 8})";
+  stats.workers[0].timing.run_seconds = 16;
+  const std::vector<ReportRun> runs{{.summary = summary_json(script, stats, {})}};
+  const Json shown = page_data(runs)["runs"][0];
+  EXPECT_EQ(shown["figures"]["seconds"], 16);
+  EXPECT_THAT(closing_lines(script, stats, "m").front(), testing::HasSubstr("640 in 16.0s"));
+  EXPECT_THAT(shown["table"], testing::Contains(Json::array({"time", "16.0s"})));
+  EXPECT_THAT(shown["table"], testing::Contains(Json::array({"throughput", "320 samples/s"})));
+  EXPECT_THAT(shown["table"], testing::Contains(Json::array({"same as one machine", "no"})));
+}
+
+TEST(SummaryTest, TwoSitesWithOneNameAreNotOneMachineWithAllData) {
+  store::RunSpec script = store::script_defaults();
+  script.model.script = "train.py";
+  core::RunStats stats = ended();
+  stats.workers.assign(2, {.machine = "vm", .cost = {.batch = 0.01}});
+  stats.model.data_set.partitions.names = {"north", "south"};
+  stats.partitions = {{.name = "north", .holders = {{0}}}, {.name = "south", .holders = {{1}}}};
+  const auto speedup = [&](const char* second_host) {
+    const Json workers = {{{"rank", 0U}, {"host", "vm"}}, {{"rank", 1U}, {"host", second_host}}};
+    return number(summary_json(script, stats, {.status = {{"workers", workers}}}), "speedup");
+  };
+  EXPECT_NE(speedup("vm"), std::nullopt);
+  EXPECT_EQ(speedup("vm (10.0.0.2)"), std::nullopt);
+}
+
 TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   store::RunSpec script = store::script_defaults();
   script.model.script = "train.py";
@@ -246,7 +284,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   stats.workers = {{.steps = 9, .applied = {.samples = 9}, .machine = "box"},
                    {.machine = "laptop"}};
   stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
-  EXPECT_THAT(outcome_lines(script, stats, "m"),
+  EXPECT_THAT(closing_lines(script, stats, "m"),
               testing::ElementsAre("steps:    640 in 10.0s, 1 of 2 workers",
                                    "alerts:   `paceline status` lists 1",
                                    "verdict:  same as one machine, as far as checked "
@@ -258,7 +296,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   EXPECT_EQ(summary["alerts"], Json::parse(R"([{"kind": "difference", "rank": 1,
       "machine": "laptop", "text": "other data", "at_seconds": 2.0}])"));
   const std::vector<ReportRun> runs{{summary, {}}};
-  EXPECT_THAT(report_text(runs), testing::HasSubstr("! at 2.0 s: other data"));
+  EXPECT_THAT(report_text(runs), testing::HasSubstr("warning: at 2.0 s: other data"));
   EXPECT_THAT(report_text(runs), testing::HasSubstr("not exact: worker 1 on laptop has trained"));
   EXPECT_THAT(report_text(runs), testing::HasSubstr("box · laptop"));
   EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("training loss")));
@@ -295,20 +333,20 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
                    {.steps = 5, .applied = {.samples = 1}}};
   EXPECT_TRUE(training_json(demo(), stats)["verdict"].is_null());
   EXPECT_TRUE(training_json(demo(), stats)["exact"].is_null());
-  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+  EXPECT_THAT(closing_lines(demo(), stats, "m"),
               testing::ElementsAre("steps:    none completed", "model:    m"));
   stats.samples.applied = 8;
   EXPECT_EQ(training_json(demo(), stats)["exact"], false);
   EXPECT_EQ(training_json(demo(), stats)["unchecked"][1]["kind"], "slicing");
   EXPECT_THAT(
-      outcome_lines(demo(), stats, "m"),
+      closing_lines(demo(), stats, "m"),
       testing::ElementsAre("steps:    8 in 0.0s, 2 workers",
                            "speed-up: at most 1.50x (estimated, vs. the fastest machine alone)",
                            "shares:   75% 25%", "verdict:  different from one machine",
                            "reason:   it differs", "doubt:    it may count. Do that",
                            "doubt:    why", "model:    m"));
   stats.workers[0].applied.samples = 300;
-  EXPECT_EQ(outcome_lines(demo(), stats, "m", {{"batches_per_step", 2}}).front(),
+  EXPECT_EQ(closing_lines(demo(), stats, "m", {{"status", {{"batches_per_step", 2}}}}).front(),
             "steps:    4 in 0.0s, 1 of 2 workers");
 }
 
@@ -316,7 +354,7 @@ TEST(SummaryTest, TheVerdictSaysWhatTheRunHasChecked) {
   core::RunStats stats;
   stats.samples.applied = 8;
   core::LockstepStats& lockstep = stats.lockstep.emplace();
-  const auto verdict = [&] { return outcome_lines(demo(), stats, "").back(); };
+  const auto verdict = [&] { return closing_lines(demo(), stats, "").back(); };
   lockstep.audits.passed = 3;
   EXPECT_EQ(
       verdict(),
@@ -335,7 +373,7 @@ TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
   stats.samples.applied = 8;
   stats.lockstep = {.speedup = 1,
                     .times = {.run = 20, .alone = 20, .ideal = 10, .start = 5, .exchange = 3}};
-  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+  EXPECT_THAT(closing_lines(demo(), stats, "m"),
               testing::Contains("time:     ideal speed-up 2.00x; lost to start-up 5.0s, "
                                 "communication 3.0s, idle time and serial work 2.0s"));
   stats.lockstep->times.run = 12;
@@ -361,7 +399,7 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithSixLinesAtMost) {
   stats.lockstep = {.speedup = 1, .times = {.run = 20, .alone = 20, .ideal = 10}};
   const auto labels = [&](std::size_t room) {
     std::string all;
-    for (const std::string& line : outcome_lines(demo(), stats, "m", {}, room))
+    for (const std::string& line : closing_lines(demo(), stats, "m", {}, room))
       all += line.substr(0, line.find(' '));
     return all;
   };
@@ -370,7 +408,7 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithSixLinesAtMost) {
     EXPECT_EQ(labels(kClosingLines), "steps:speed-up:shares:time:verdict:model:") << kind;
     EXPECT_EQ(labels(kClosingLines - 1), "steps:speed-up:shares:verdict:model:") << kind;
   }
-  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
+  EXPECT_THAT(closing_lines(demo(), stats, "m"),
               testing::Contains("verdict:  different from one machine; why"));
 }
 

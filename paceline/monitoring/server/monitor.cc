@@ -7,6 +7,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/monitoring/dashboard/dashboard.h"
+#include "paceline/monitoring/report/figures.h"
 #include "paceline/monitoring/report/prometheus.h"
 #include "paceline/monitoring/report/run_state.h"
 #include "paceline/os/interfaces.h"
@@ -88,19 +89,22 @@ void Monitor::read_folder(const store::RunFolder& folder) {
 }
 
 void Monitor::resume(const store::RunFolder& earlier) {
-  const std::string saved = store::read_file(earlier.history()).value_or("");
-  auto history = History::from_json(parse_json_or_null(saved, kLocalJson));
+  const ReportRun run = read_run(earlier);
+  auto history = History::from_json(run.history);
   if (!history) return;
-  history->resume();
+  history->resume(number(figures_json(run), "seconds").value_or(0));
   const MutexLock lock(mutex_);
   history_ = std::move(*history);
   cached_.clear();
 }
 
-void Monitor::set_summary(const Json& summary) {
+ReportRun Monitor::set_summary(const Json& summary) {
   const MutexLock lock(mutex_);
   about_.summary = summary;
   cached_.clear();
+  ReportRun shown = about_;
+  shown.history = history_.to_json();
+  return shown;
 }
 
 void Monitor::end(const std::string& problem) {
@@ -211,11 +215,12 @@ Json Monitor::run(std::optional<double> since) const {
   if (shown.summary.is_object()) {
     json = std::move(page_data({&shown, 1})["runs"][0]);
   } else {  // A live run needs no copy of its history.
+    Json figures = figures_json(shown);
     json = std::move(shown.history);
     json["name"] = shown.name;
     json["label"] = shown.name;
     json["config"] = or_null(shown.config_toml);
-    json["training_seconds"] = or_null(number(json, "seconds"));
+    json["figures"] = std::move(figures);
     json["losses"] = Json::array();
     json["summary"] = nullptr;
     json["table"] = Json::array();

@@ -57,8 +57,9 @@ class Monitor {
   // Continues the history of the run in this folder, which the present run resumes.
   void resume(const store::RunFolder& earlier) PACELINE_EXCLUDES(mutex_);
 
-  // The dashboard shows this summary, until another folder is opened.
-  void set_summary(const Json& summary) PACELINE_EXCLUDES(mutex_);
+  // The dashboard shows this summary, until another folder is opened. Returns the run as the
+  // dashboard shows it, for the report and the terminal.
+  ReportRun set_summary(const Json& summary) PACELINE_EXCLUDES(mutex_);
   // Marks the run as ended. If a dashboard is open, it waits a few seconds until the dashboard
   // knows that. The dashboard shows `problem` above the run.
   void end(const std::string& problem = {}) PACELINE_EXCLUDES(mutex_);

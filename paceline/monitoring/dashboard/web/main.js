@@ -5,7 +5,7 @@ const REQUEST_TIMEOUT_MS = 10000;
 const ANSWER_SHOWN_MS = 6000;
 
 // `trouble` says why the page gets no data, and `answer` what became of the reader's last request.
-const page = { live: true, runs: [], actions: [], description: "", problems: [], trouble: null, answer: null };
+const page = { live: true, runs: [], actions: [], description: "", ranking: {}, seeds: {}, problems: [], trouble: null, answer: null };
 const laneWindow = new Lanes();
 const parts = [new Curves(), laneWindow, new Machines()];
 
@@ -25,6 +25,8 @@ function accept(data) {
   page.live = data.live === true;
   page.actions = listOf(data.actions);
   page.description = String(data.description ?? "");
+  page.ranking = data.ranking ?? {};
+  page.seeds = data.seeds ?? {};
   page.problems = listOf(data.problems);
   page.runs = listOf(data.runs).map((entry, i) => {
     const run = page.runs[i]?.name === entry.name ? page.runs[i] : new Run(i);

@@ -39,7 +39,7 @@ class Run {
     this.summary = data.summary ?? null;
     this.state = data.state;
     this.seconds = data.seconds;
-    this.trainingSeconds = data.training_seconds;
+    this.figures = data.figures ?? {};
     this.losses = listOf(data.losses);
     this.staleSeconds = data.stale_seconds;
     this.table = listOf(data.table);
@@ -51,6 +51,7 @@ class Run {
     this.byRank = new Map(this.workers.map((worker) => [worker.rank, worker]));
     const offset = data.clock?.offset ?? 0;  // The status counts from the present leader's first step.
     this.stalls = listOf(this.field("stalls")).map((stall) => ({ ...stall, seconds: offset + stall.at_seconds }));
+    this.alerts = listOf(this.status.alerts ?? this.summary?.alerts).map((alert) => ({ ...alert, seconds: offset + alert.at_seconds }));
     this.bucketSeconds = data.timeline?.overview?.bucket_seconds;
     this.buckets = listOf(data.timeline?.overview?.lanes).map(listOf);
     this.addSpans(listOf(data.timeline?.spans));

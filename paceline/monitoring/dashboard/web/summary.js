@@ -13,7 +13,7 @@ const MODE_NAMES = new Map([
 const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition", "holder", "majority"].includes(alert.kind);
 const isSilent = (run) => run.state.name === "overdue";
 
-function subtitle(run) {
+function subtitle(run, seeds) {
   const { model, data, servers, seed, resumed } = run.summary ?? {};
   const present = run.workers.filter((worker) => worker.present !== false && worker.state !== "unknown").length;
   const all = run.workers.length || run.summary?.workers;
@@ -21,7 +21,7 @@ function subtitle(run) {
     model && (data ? `${model} on ${data}` : model),
     all > 0 && (run.state.over || present === all ? plural(all, "worker") : `${present} of ${plural(all, "worker")}`),
     servers > 0 && plural(servers, "server"),
-    isNumber(seed) && `seed ${seed}`,
+    seeds.means ?? (isNumber(seed) && `seed ${seed}`),
     resumed && "resumed",
   ].filter(Boolean).join(" · ");
 }
@@ -30,26 +30,13 @@ function subtitle(run) {
 const bigValue = (text) => el(text === MISSING ? "div.value.missing" : "div.value", text.split(/( [a-z/]+|[%×])/).map((part, i) => (i % 2 ? el("small", part) : part)));
 const figure = (name, value, note) => el("div.figure", el("div.label", name), bigValue(value), el("div.note", note));
 
-// Returns the mean samples or batches/s, or NaN. A resumed run's counts include the earlier runs, and its time does not.
-function meanRate(summary, unit) {
-  const own = summary?.ledger?.before ? 1 - summary.ledger.before / summary.ledger.trained : 1;
-  return summary?.[`${unit}_per_second`] ?? (own * (summary?.[unit] ?? NaN)) / summary?.seconds;
-}
-
-function speedFigure(run) {
-  const samples = run.summary ? meanRate(run.summary, "samples") : run.status.samples_per_second;
-  if (isNumber(samples)) return figure("Throughput", numberText(samples, 3), "samples/s");
-  const batches = run.summary ? meanRate(run.summary, "batches") : run.status.steps_per_second;
-  return figure("Throughput", numberText(batches, 3), run.field("mode") ? "steps/s" : "batches/s");
-}
-
 function runSummary(run, page) {
   const { step, total_steps: total, progress, seconds_left: left } = run.status;
   const hasEnded = run.state.over;
-  const { text: state, tone, calm: isCalm } = page.trouble && !hasEnded ? NO_CONNECTION : run.state;
-  const isCurrent = !hasEnded && tone !== "warn";
-  const speedup = run.field("speedup");
-  const seconds = run.trainingSeconds;
+  const { name: stateName, text: state, tone, calm: isCalm } = page.trouble && !hasEnded ? NO_CONNECTION : run.state;
+  const isCurrent = !hasEnded && (stateName === "training" || tone !== "warn");
+  const { seconds, own_seconds: ownSeconds, throughput, throughput_unit: unit, speedup, speedup_is_bound: isBound, waiting } = run.figures;
+  const target = isNumber(run.summary?.seconds_to_target) && `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}`;
   const time = run.field("time");
   const reason = run.field("reason");
   // The reason describes the lasting plan, and the mode may differ from it during a stall.
@@ -58,58 +45,49 @@ function runSummary(run, page) {
   const chips = [run.field("policy") ?? (reason && mode), run.field("code")]
     .filter((name) => name && name !== "none").map((name) => el("span.chip", String(name)));
   const steps = isNumber(step) && `step ${countText(step)}${isNumber(total) ? ` of ${countText(total)}` : ""}`;
-  const waiting = run.timeShares()?.[WAITING];
-  const verdict = run.field("mode") && VERDICTS.get(run.field("verdict"));
-  const learnsAsAlone = run.field("exact") === true || run.field("verdict") === "similar";
+  const verdict = VERDICTS.get(run.field("verdict"));
   return el("div.card.hero",
-    el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
+    el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run, page.seeds)), isCalm && el("span.calm", "✓ No alerts")),
     el("div.figures",
-      isNumber(speedup) || (!hasEnded && listOf(run.status.partitions).length === 0)
-        ? figure(!learnsAsAlone && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
-          isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "estimated, vs. the fastest machine alone")
+      isNumber(speedup) ? figure(isBound ? "Speed-up, at most" : "Speed-up", `${speedup.toFixed(2)}×`, "estimated, vs. the fastest machine alone")
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
         : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),
-      hasEnded ? figure("Training time", durationText(seconds), isNumber(run.summary?.seconds_to_target) && `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}`)
+      hasEnded ? figure("Training time", durationText(seconds), isNumber(ownSeconds) ? `${durationText(ownSeconds)} since the resume` : target)
         : figure("ETA", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
-      hasEnded || isCurrent ? speedFigure(run) : figure("Throughput", MISSING)),
+      (hasEnded || isCurrent) && isNumber(throughput) ? figure("Throughput", numberText(throughput, 3), `${unit}/s`) : figure("Throughput", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
     reason && el("p.choice", chips, el("span", sentence(reason))),
     Boolean(time?.text) && el("p.choice", el("span.chip", "Time"), el("span", sentence(time.text))),
-    Boolean(verdict) && el("p.choice", el(learnsAsAlone ? "span.chip" : "span.chip.warn", verdict),
+    Boolean(verdict) && el("p.choice", el(isBound ? "span.chip.warn" : "span.chip", verdict),
       ["differences", "unchecked"].flatMap((name) => listOf(run.field(name))).map(({ text }) => [sentence(text), " "])));
 }
 
-// Returns the best measure that the runs have in common.
-function measureOf(runs) {
-  const of = (name) => (run) => run.summary?.[name];
-  const rate = (value) => numberText(value, 3);
-  if (runs.some((run) => isNumber(run.summary?.seconds_to_target)) && new Set(runs.map(of("target_accuracy"))).size === 1) {
-    const text = (seconds) => (seconds < 1000 ? `${numberText(seconds, 3)} s` : durationText(seconds));
-    return { value: of("seconds_to_target"), text, note: `to ${percentText(runs[0].summary.target_accuracy, 1)} accuracy`, sign: -1 };
+// Returns how to show the measure by which the runs are ranked. Runs without a common one show their training times.
+function measureOf({ runs, ranking }) {
+  if (!ranking.measure) return { values: runs.map((run) => run.figures.seconds), text: durationText, note: "training time" };
+  if (ranking.measure !== "seconds_to_target") {
+    return { values: ranking.values, text: numberText, note: ranking.measure.replace("_per_second", "/s") };
   }
-  for (const unit of ["samples", "batches"]) {
-    const value = (run) => meanRate(run.summary, unit);
-    const word = unit === "batches" && runs.every(of("mode")) ? "steps" : unit;
-    if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${word}/s`, sign: 1 };
-  }
-  return { value: (run) => run.seconds, text: durationText, note: "training time", sign: 0 };
+  const text = orMissing((seconds) => (seconds < 1000 ? `${numberText(seconds, 3)} s` : durationText(seconds)));
+  return { values: ranking.values, text, note: `to ${percentText(runs[0].summary.target_accuracy, 1)} accuracy`, missing: "did not reach the target" };
 }
 
-function comparisonSummary({ runs, description }) {
-  const measure = measureOf(runs);
-  const scores = runs.map((run) => (isNumber(measure.value(run)) ? measure.sign * measure.value(run) : -Infinity));
-  const isBest = (i) => scores[i] === largest(scores) && scores[i] > smallest(scores);
+function comparisonSummary(page) {
+  const { runs, description, seeds } = page;
+  const measure = measureOf(page);
+  const winners = listOf(page.ranking.winners);
   const entry = (run, i) => {
-    const value = measure.value(run);
-    const shares = run.timeShares();
+    const value = measure.values[i];
+    const shares = !seeds.means && run.timeShares();
     return el("div.figure",
-      el("div.label", runName(run), isBest(i) && el("span.chip.good", "fastest")),
-      bigValue(isNumber(value) ? measure.text(value) : MISSING),
-      el("div.note", isNumber(value) || measure.sign >= 0 ? measure.note : "did not reach the target"),
-      shares && [timeBar(shares), el("div.note", `waits ${percentText(shares[WAITING])} of the time`)]);
+      el("div.label", runName(run), winners.includes(i) && el("span.chip.good", winners.length > 1 ? "tie" : "fastest")),
+      bigValue(measure.text(value)),
+      el("div.note", (!isNumber(value) && measure.missing) || measure.note),
+      shares && timeBar(shares),
+      isNumber(run.figures.waiting) && el("div.note", `waits ${percentText(run.figures.waiting)} of the time`));
   };
-  const common = new Set(runs.map(subtitle)).size === 1 && subtitle(runs[0]);
+  const common = new Set(runs.map((run) => subtitle(run, seeds))).size === 1 && subtitle(runs[0], seeds);
   const cards = el("div.figures.runs", runs.map(entry));
   const rows = Math.ceil(runs.length / MAX_CARDS_PER_ROW);
   cards.style.setProperty("--columns", Math.ceil(runs.length / rows));
@@ -122,6 +100,7 @@ function comparisonSummary({ runs, description }) {
 function showSummary(page) {
   const { runs } = page;
   fill(byId("summary"), runs.length === 1 ? runSummary(runs[0], page) : runs.length > 1 && comparisonSummary(page));
+  if (page.seeds.details) document.body.style.setProperty("--seed", JSON.stringify(` · ${page.seeds.details}`));
   fill(byId("run-name"), runs.length === 1 && runs[0].name);
   const progress = page.live && isNumber(runs[0]?.status.progress) && percentText(Math.floor(100 * runs[0].status.progress + 1e-9) / 100);
   document.title = [progress, runs.length === 1 ? runs[0].name : runs.map((run) => run.label).join(" vs "), "Paceline"].filter(Boolean).join(" · ");
@@ -144,15 +123,15 @@ function showAlerts({ runs }) {
   const active = [];
   const past = [];
   for (const run of runs) {
-    const note = (seconds) => [runs.length > 1 && run.label, isNumber(seconds) && `at ${clockText(seconds)}`].filter(Boolean).join(", ");
+    const note = ({ machine, seconds } = {}) => [runs.length > 1 && run.label, machine, isNumber(seconds) && `at ${clockText(seconds)}`].filter(Boolean).join(", ");
     const error = run.summary?.error;
     if (error) active.push(banner("bad", error.where ? `${error.where}: ${error.what}` : error.what, error.fix, note()));
     for (const problem of ["best_problem", "target_problem", "optimizer_problem"]) {
       if (run.summary?.[problem]) active.push(banner("warn", run.summary[problem], null, note()));
     }
-    for (const alert of [...listOf(run.status.alerts ?? run.summary?.alerts)].sort((a, b) => isGrave(b) - isGrave(a) || b.at_seconds - a.at_seconds)) {
-      if (alert.active === false) past.push(banner("quiet", alert.text, null, note(alert.at_seconds)));
-      else active.push(banner(isGrave(alert) ? "bad" : "warn", alert.text, alert.fix, note(alert.at_seconds)));
+    for (const alert of [...run.alerts].sort((a, b) => isGrave(b) - isGrave(a) || b.seconds - a.seconds)) {
+      if (alert.active === false) past.push(banner("quiet", alert.text, null, note(alert)));
+      else active.push(banner(isGrave(alert) ? "bad" : "warn", alert.text, alert.fix, note(alert)));
     }
   }
   const more = active.slice(ALERTS_SHOWN);

@@ -65,7 +65,8 @@ void History::add(const Frame& frame) {
   status_ = std::move(status);
 }
 
-void History::resume() {
+void History::resume(double trained) {
+  earlier_ = trained;
   status_ = nullptr;
   began_ = 0;
   resumed_ = offset_ = seconds_;
@@ -77,7 +78,11 @@ Json History::to_json(std::optional<double> since) const {
   // An ordered object copies its members when it grows, so each gets its keys first.
   Json run = {{"name", field(status_, "run")},
               {"seconds", seconds_},
-              {"clock", {{"offset", offset_}, {"began", began_}, {"resumed", resumed_}}},
+              {"clock",
+               {{"offset", offset_},
+                {"began", began_},
+                {"resumed", resumed_},
+                {"earlier_seconds", earlier_}}},
               {"status", nullptr},
               {"curves", Json::object()},
               {"timeline",
@@ -110,6 +115,8 @@ Result<History> History::from_json(const Json& json) {
   const double began = number(field(json, "clock"), "began").value_or(0);
   history.offset_ = std::clamp(offset, -kMaxSeconds, *seconds);
   history.resumed_ = std::clamp(number(field(json, "clock"), "resumed").value_or(0), 0.0, *seconds);
+  const double earlier = number(field(json, "clock"), "earlier_seconds").value_or(history.resumed_);
+  history.earlier_ = std::clamp(earlier, 0.0, kMaxSeconds);
   history.began_ = is_run_time(began) ? began : 0;
   if (field(json, "status").is_object()) history.status_ = valid_json(field(json, "status"));
   for (const auto& [name, points] : curves.get_ref<const Json::object_t&>()) {

@@ -23,7 +23,8 @@ class History {
   void add(const Frame& frame);
 
   // The next frames are those of a run that resumes this one. Its time 0 is the present.
-  void resume();
+  // `trained` is the training time so far, in seconds.
+  void resume(double trained);
 
   // Returns the last frame's status, or null before the first one.
   const Json& status() const;
@@ -43,6 +44,7 @@ class History {
   double offset_ = 0;   // The present leader's time 0, on the history's clock.
   double began_ = 0;    // The present leader's time 0, as Unix time.
   double resumed_ = 0;  // The present run's time 0, on the history's clock.
+  double earlier_ = 0;  // Training time of the runs before the present one.
   std::map<std::string, Curve> curves_;
   RecentSpans spans_;
   Overview overview_;

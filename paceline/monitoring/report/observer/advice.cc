@@ -8,7 +8,6 @@
 #include "paceline/base/text.h"
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/monitoring/report/run_state.h"
-#include "paceline/monitoring/report/summary.h"
 
 namespace paceline::monitoring {
 namespace {

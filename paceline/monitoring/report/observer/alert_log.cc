@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/alerts.h"
 
 namespace paceline::monitoring {
 namespace {
@@ -68,7 +67,8 @@ StatusAlert alert_of(const core::Failure& failure, double seconds, const core::R
   const bool is_over = is_back(failure, stats, workers);
   StatusAlert alert{.kind = "lost", .at = to_seconds(failure.at)};
   if (is_worker) alert.rank = failure.node.index;
-  alert.text = cat(is_worker ? core::name_of(stats, {failure.node.index}) : to_string(failure.node),
+  const bool has_name = is_worker && failure.node.index < workers.size();
+  alert.text = cat(has_name ? workers[failure.node.index].name : to_string(failure.node),
                    failure.cause == core::FailureCause::Outlier ? " was removed" : " was lost",
                    failure.text.empty() ? "" : ": ", failure.text);
   alert.fix = is_over && is_worker ? cat("It is back. If this happens again, read logs/worker-",

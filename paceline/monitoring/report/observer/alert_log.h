@@ -41,6 +41,7 @@ class AlertLog {
   void note_failures(std::span<const core::Failure> failures, std::uint64_t step);
 
   struct Worker {
+    std::string name;  // "worker 1 on gpubox"
     std::string machine;
     std::optional<double> joined;  // Time of its last admission.
     double added = 0;              // Time at which its machine brought its rank.

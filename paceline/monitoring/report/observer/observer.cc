@@ -6,10 +6,12 @@
 #include <utility>
 
 #include "paceline/base/json.h"
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
 #include "paceline/core/batch_split.h"
 #include "paceline/lockstep/planner/choice.h"
+#include "paceline/monitoring/report/estimate.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/waiting.h"
 
@@ -28,24 +30,11 @@ std::optional<double> times(std::optional<double> value, double factor) {
   return value && factor > 0 ? std::optional(*value * factor) : std::nullopt;
 }
 
-// Returns the samples of a full batch, or 0 if a script does not state them.
-double samples_in_batch(const store::RunSpec& config, const core::RunStats& stats,
-                        const Json& start) {
-  if (stats.lockstep && stats.lockstep->samples > 0) return real(stats.lockstep->samples);
-  if (stats.lockstep) {  // The last batch of an epoch is shorter.
-    const Json& batching = field(start, "batching");
-    return std::max(0.0, number(batching, "batch_size").value_or(0) *
-                             number(batching, "accumulation").value_or(1));
-  }
-  if (!config.is_script()) return real(config.train.batch_size);
-  return std::max(0.0, number(start, "batch_size").value_or(0));
-}
-
 // Once training is over, a rate is the mean over all of it.
 std::optional<double> rate_of(const core::RunStats& stats, std::optional<double> recent,
                               double count) {
   if (stats.phase < core::Phase::Finishing) return recent;
-  const double seconds = training_seconds(stats);
+  const double seconds = run_seconds(stats);
   return seconds > 0 ? std::optional(count / seconds) : std::nullopt;
 }
 
@@ -240,6 +229,8 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
 Frame Observer::frame(Time now, const core::RunStats& stats,
                       const std::vector<std::string>& hosts) {
   add_workers(now, stats);
+  for (std::size_t rank = 0; rank < std::min(hosts.size(), workers_.size()); ++rank)
+    workers_[rank].name_host(hosts[rank]);
   has_trained_ = has_trained_ || stats.training;
   if (began_ == 0 && stats.training) began_ = options_.epoch + to_seconds(stats.started);
   Frame frame{.began = began_, .seconds = began_ != 0 ? to_seconds(now - stats.started) : 0};
@@ -255,15 +246,15 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
   watch_checkpoints(frame.seconds, stats);
   partitions_.watch(frame.seconds, to_seconds(now - stats.last_applied), stats, alerts_);
   measure(now, stats, progress);
-  frame.status = status_of(now, frame.seconds, stats, progress, hosts);
+  frame.status = status_of(now, frame.seconds, stats, progress);
   watch_network(frame, stats);
   add_speed_points(frame, progress.step);
 
   std::vector<AlertLog::Worker> workers;
   const auto in_frame = [&](double at) { return began_ != 0 ? at - to_seconds(stats.started) : 0; };
-  for (std::size_t rank = 0; rank < stats.workers.size(); ++rank) {
+  for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     const std::optional<double> joined = workers_[rank].joined();
-    workers.push_back({text(frame.status["workers"][rank], "machine"),
+    workers.push_back({name_of(stats, rank), text(frame.status["workers"][rank], "machine"),
                        joined ? std::optional(std::max(0.0, in_frame(*joined))) : std::nullopt,
                        in_frame(workers_[rank].added())});
   }
@@ -325,13 +316,14 @@ void Observer::add_speed_points(Frame& frame, std::uint64_t step) {
 // ---- the status ----
 
 Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
-                         const Progress& progress, const std::vector<std::string>& hosts) {
+                         const Progress& progress) {
   const store::RunSpec& config = options_.config;
   const Json start = parse_json_or_null(stats.start, kPeerJson);
-  const double batch_samples = samples_in_batch(config, stats, start);
+  const double batch_samples = samples_in_batch(config, stats);
   const bool is_over = stats.phase >= core::Phase::Finishing;
   const std::string& policy = config.sync.policy;
   const auto loss = metrics_.find(metrics_.contains("loss") ? "loss" : "backward_loss");
+  Json workers = workers_json(now, stats, batch_samples);
 
   Json status;
   status["run"] = options_.run;
@@ -340,7 +332,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["seconds"] = is_over ? training_seconds(stats) : seconds;
   status["version"] = stats.version;
   status["policy"] = has_servers(config, stats) ? Json(policy) : Json();
-  status.update(training_json(config, stats,
+  status.update(training_json(config, with_host_names(stats, workers),
                               loss != metrics_.end() ? std::optional(loss->second) : std::nullopt));
   if (!stats.lockstep) {
     status["reason"] = policy_reason(policy, config.code.scheme != "none");
@@ -376,7 +368,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   if (status["batching"].is_object())  // A resumed script must divide its steps as before.
     status["batching"]["positions"] =
         field(start, config.is_lockstep() ? "units" : "batch_positions");
-  status["workers"] = workers_json(now, stats, batch_samples, hosts);
+  status["workers"] = std::move(workers);
   status["partitions"] = partitions_.to_json(stats, field(status, "workers"));
   status["partition_wait_seconds"] = partitions_.waited_seconds();
   add_speed(status, stats, batch_samples);
@@ -386,8 +378,14 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   return status;
 }
 
-Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_samples,
-                            const std::vector<std::string>& hosts) const {
+// A worker states only the plain name of its host, which another host may have too.
+std::string Observer::name_of(const core::RunStats& stats, std::uint32_t rank) const {
+  const std::string& host = workers_[rank].host();
+  if (host.empty() || stats.workers[rank].machine.empty()) return core::name_of(stats, {rank});
+  return cat("worker ", rank, " on ", printable(host));
+}
+
+Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_samples) const {
   constexpr const char* kStates[] = {"out",  "waiting", "computing",  "done",
                                      "idle", "late",    "catching_up"};
   const double global_batch = stats.lockstep ? real(stats.lockstep->global_batch) : 0;
@@ -397,10 +395,8 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
                                   : batch_positions > 0        ? batch_samples / batch_positions
                                                                : 0;
   const auto host_of = [&](std::size_t rank) -> const std::string& {
-    const std::string& former = workers_[rank].former_host();
-    return !former.empty()       ? former
-           : rank < hosts.size() ? hosts[rank]
-                                 : stats.workers[rank].machine;
+    const std::string& host = workers_[rank].host();
+    return host.empty() ? stats.workers[rank].machine : host;
   };
   double positions = 0;
   std::map<std::string, std::size_t> workers_on;
@@ -514,7 +510,7 @@ void Observer::watch_silence(Time now, double seconds, const core::RunStats& sta
       continue;
     }
     alerts_.raise(
-        {"silent", rank, cat(core::name_of(stats, {rank}), " has stopped answering"),
+        {"silent", rank, cat(name_of(stats, rank), " has stopped answering"),
          cat("Check that machine and its network. After ",
              fixed(options_.config.cluster.lost_after, 0), " s of silence ",
              stats.partitions.empty()

@@ -75,10 +75,9 @@ class Observer {
   void add_model_points(Frame& frame, const core::RunStats& stats, std::uint64_t step);
   void add_speed_points(Frame& frame, std::uint64_t step);
 
-  Json status_of(Time now, double seconds, const core::RunStats& stats, const Progress& progress,
-                 const std::vector<std::string>& hosts);
-  Json workers_json(Time now, const core::RunStats& stats, double batch_samples,
-                    const std::vector<std::string>& hosts) const;
+  Json status_of(Time now, double seconds, const core::RunStats& stats, const Progress& progress);
+  std::string name_of(const core::RunStats& stats, std::uint32_t rank) const;
+  Json workers_json(Time now, const core::RunStats& stats, double batch_samples) const;
   void add_speed(Json& status, const core::RunStats& stats, double batch_samples) const;
   Timeline::Totals totals_of(std::uint32_t rank) const;
   Json time_json(const core::RunStats& stats) const;

@@ -236,6 +236,16 @@ TEST_F(ObserverTest, AWorkerIsSilentThenLostThenBack) {
   EXPECT_EQ(status("alerts").size(), 2U);
 }
 
+TEST_F(ObserverTest, ALostHostKeepsTheNameThatTellsItFromItsNamesake) {
+  begin_training();
+  (void)observer_->frame(now_, stats_, {"box", "box (10.0.0.2)"});
+  stats_.workers[1].state = State::Out;
+  stats_.failures.push_back({.node = worker_node({1}), .text = "killed"});
+  frame_ = observer_->frame(now_, stats_, {"box"});
+  EXPECT_EQ(status("alerts")[0]["text"], "worker 1 on box (10.0.0.2) was lost: killed");
+  EXPECT_EQ(worker(1)["machine"], "box (10.0.0.2)");
+}
+
 TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   begin_training();
   say(1, protocol::Assign{.round = 1, .mode = protocol::Mode::Synchronous});

@@ -22,7 +22,7 @@ Json worker_states_json(const Timeline::Totals& totals, double factor) {
 
 WorkerWatch::WorkerWatch(double seconds, const Json& before)
     : added_(before.is_null() ? seconds : 0),
-      former_host_(text(before, "host")),
+      host_(text(before, "host")),
       device_(text(before, "device")),
       memory_bytes_(whole_number(before, "memory_bytes")),
       memory_total_bytes_(whole_number(before, "memory_total_bytes")),

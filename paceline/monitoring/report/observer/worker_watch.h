@@ -31,12 +31,16 @@ class WorkerWatch {
   // Call this for each frame while the run trains.
   void measure(double seconds, const core::WorkerStats& stats);
   void forgive_silence(double seconds) { forgiven_ = seconds; }
+  // The first name stays, because the cluster map forgets a lost host.
+  void name_host(const std::string& name) {
+    if (host_.empty()) host_ = name;
+  }
 
   bool is_admitted() const { return is_admitted_; }
   bool is_present() const { return is_present_; }
   double added() const { return added_; }
   std::optional<double> joined() const { return joined_; }
-  const std::string& former_host() const { return former_host_; }
+  const std::string& host() const { return host_; }
   // Returns true if the worker has been silent for longer than a healthy one.
   bool is_silent(double seconds, double model_bytes) const;
   // Adds the seconds under earlier coordinators.
@@ -61,7 +65,7 @@ class WorkerWatch {
   };
 
   double added_;
-  std::string former_host_;
+  std::string host_;
   Timeline::Totals earlier_ = {};
   bool is_admitted_ = false;
   bool is_present_ = false;
