@@ -1,7 +1,9 @@
 // `paceline demo` trains one C++ model under the algorithms of both theses, and compares the runs.
 
+#include <chrono>
 #include <cstdio>
 #include <filesystem>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -12,7 +14,7 @@
 #include "paceline/launch/console/output.h"
 #include "paceline/monitoring/dashboard/dashboard.h"
 #include "paceline/monitoring/report/json_field.h"
-#include "paceline/monitoring/report/summary.h"
+#include "paceline/monitoring/report/outcome_text.h"
 #include "paceline/monitoring/report/table.h"
 #include "paceline/os/events.h"
 #include "paceline/store/run_folder.h"
@@ -26,6 +28,9 @@ constexpr std::uint32_t kDemoStepMs = 20;
 constexpr std::uint64_t kDemoBatch = 32;
 constexpr std::uint64_t kDemoSlowdown = 3;  // Step time of the last worker, relative to the others.
 constexpr std::size_t kDemoBaseline = 1;    // Index of BSP in demo_runs().
+// Without a stall, ASP's gradients are no older than those of the other policies.
+constexpr DemoFault kDemoStall{.progress = 0.1, .worker = 0, .stall = std::chrono::seconds(1)};
+constexpr DemoFault kDemoDeath{.progress = 0.55, .worker = 1};
 
 // All runs share these settings. BSP learns no better at half or twice this learning rate.
 constexpr const char* kDemoModel = R"(model.name = "mlp"
@@ -49,16 +54,12 @@ std::vector<DemoRun> demo_runs(const DemoTask& task) {
       {"one fast worker",
        {"--sync=bsp", "--set=cluster.workers=1", cat("--set=train.batch_size=", 4 * kDemoBatch),
         cat("--set=cluster.step_floor_ms=[", 4 * task.step_ms, "]")}},
-      {"BSP", {"--sync=bsp"}},
-      {"ASP", {"--sync=asp"}},
-      {"SSP", {"--sync=ssp:3"}},
-      {"DynamicSSP", {"--sync=dssp:3-15"}},
-      {"ElasticBSP", {"--sync=elastic_bsp:15"}},
-      {"code + codec, faults",
-       {"--code=frc:s=1", "--compression=lowrank"},
-       {{0.15, 0, os::suspend_process, "frozen"},
-        {0.35, 0, os::resume_process, "resumed"},
-        {0.55, 1, os::kill_process, "killed"}}},
+      {"BSP", {"--sync=bsp"}, {kDemoStall}},
+      {"ASP", {"--sync=asp"}, {kDemoStall}},
+      {"SSP", {"--sync=ssp:3"}, {kDemoStall}},
+      {"DynamicSSP", {"--sync=dssp:3-15"}, {kDemoStall}},
+      {"ElasticBSP", {"--sync=elastic_bsp:15"}, {kDemoStall}},
+      {"gradient code", {"--code=frc:s=1", "--compression=lowrank"}, {kDemoStall, kDemoDeath}},
   };
 }
 
@@ -100,7 +101,8 @@ std::string demo_conditions(const DemoTask& task) {
              ". The workers are real processes on this machine, and their speeds are emulated: a "
              "batch takes at least ",
              task.step_ms, " ms on three workers, and ", kDemoSlowdown * task.step_ms,
-             " ms on the fourth.");
+             " ms on the fourth. In each run of four workers, a fast one stalls for ",
+             to_seconds(*kDemoStall.stall), " s.");
 }
 
 // Makes runs/demo-N, or a temporary folder if the current one is read-only.
@@ -125,15 +127,17 @@ std::string demo_table(const monitoring::Json& runs) {
   monitoring::Table table({{"method"},
                            {"time", kRight},
                            {"speed-up vs. BSP", kRight},
+                           {"max staleness", kRight},
                            {"test accuracy", kRight},
-                           {"network traffic", kRight}});
+                           {"traffic", kRight}});
   const double baseline = monitoring::number(runs[kDemoBaseline]["summary"], "seconds").value_or(0);
   for (const monitoring::Json& run : runs) {
     const monitoring::Json& summary = run["summary"];
     const double seconds = monitoring::number(summary, "seconds").value_or(0);
     const auto accuracy = monitoring::number(summary, "test_accuracy");
+    const auto staleness = monitoring::number(monitoring::field(summary, "staleness"), "max");
     table.add({monitoring::text(run, "label"), cat(fixed(seconds, 1), "s"),
-               cat(fixed(baseline / seconds, 2), "x"),
+               cat(fixed(baseline / seconds, 2), "x"), staleness ? fixed(*staleness, 0) : "-",
                accuracy ? cat(fixed(100 * *accuracy, 1), "%") : "-",
                bytes_text(monitoring::transferred_bytes(summary))});
   }
@@ -145,8 +149,20 @@ std::string code_savings_note(const monitoring::Json& summary) {
   const monitoring::Json& bytes = monitoring::field(summary, "bytes");
   const double saved = monitoring::number(bytes, "saved").value_or(0);
   const double uncoded = saved + monitoring::transferred_bytes(summary);
-  return cat("The lossy low-rank codec saved ", fixed(100 * saved / uncoded, 0),
-             "% of its run's traffic, in both directions together.");
+  return cat("Lossy low-rank compression saved ", fixed(100 * saved / uncoded, 0),
+             "% of its traffic.");
+}
+
+// A very short run may end before its faults.
+std::string faults_note(const std::vector<DemoResult>& results) {
+  std::vector<std::string> spared;
+  for (const DemoResult& result : std::span(results).subspan(kDemoBaseline)) {
+    if (result.faults.empty()) spared.push_back(result.run.label);
+  }
+  const bool has_death = results.back().faults.size() > 1;
+  return cat(spared.empty() ? "" : cat("These runs ended before their stall: ", join(spared), ". "),
+             has_death ? "The gradient code also survived a killed worker."
+                       : "The gradient code ended before the demo could kill a worker.");
 }
 
 Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& results,
@@ -157,10 +173,7 @@ Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& re
     ended.push_back(run);
     runs.push_back({{"label", run.label}, {"faults", faults}, {"summary", run.summary}});
   }
-  const std::vector<std::string>& faults = results.back().faults;
-  const std::string fault_note = faults.empty()
-                                     ? "The last run ended before its first fault."
-                                     : cat("Injected in the last run: ", join(faults), ".");
+  const std::string fault_note = faults_note(results);
   monitoring::Json data = monitoring::page_data(ended);
   data["description"] = cat(demo_conditions(task), " ", fault_note);
   if (auto ok = store::write_file(file, monitoring::report_html(data)); !ok) return ok;
@@ -169,9 +182,11 @@ Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& re
                         {"report", file},
                         {"runs", runs}});
   } else {
-    launch::print(cat("\n", demo_table(runs), "\n", launch::wrapped(fault_note, 0),
-                      code_savings_note(ended.back().summary), "\nCurves and timelines: ", file,
-                      "\n"));
+    const std::string notes =
+        cat("Staleness is the number of updates between a gradient's weights and its own update. ",
+            fault_note, " ", code_savings_note(ended.back().summary));
+    launch::print(cat("\n", demo_table(runs), "\n", launch::wrapped(notes, 0),
+                      "Curves and timelines: ", file, "\n"));
   }
   return {};
 }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstdio>
 #include <optional>
+#include <thread>
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
@@ -56,7 +57,13 @@ bool inject_fault(const DemoFault& fault, const store::RunFolder& run) {
     if (monitoring::whole_number(process, "rank") != fault.worker) continue;
     const int pid = monitoring::whole_number<int>(process, "pid");
     if (os::child_above(pid) == 0) return false;  // Another program may have this pid by now.
-    fault.send(pid);
+    if (!fault.stall) {
+      os::kill_process(pid);
+      return true;
+    }
+    os::suspend_process(pid);
+    std::this_thread::sleep_for(*fault.stall);  // BSP makes no progress that could end the stall.
+    os::resume_process(pid);
     return true;
   }
   return false;
@@ -127,7 +134,7 @@ Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::pat
   std::vector<std::string> faults;
   for (std::size_t i = 0; i < fault_times->size(); ++i) {
     const DemoFault& fault = run.faults[i];
-    faults.push_back(cat("worker ", fault.worker, " was ", fault.verb));
+    faults.push_back(cat("worker ", fault.worker, fault.stall ? " was frozen" : " was killed"));
     if (!ended->history.is_object()) continue;
     drop_alerts_about(fault, ended->history["status"]);
     // A gradient code hides a short freeze, so the run itself records no event for it.

@@ -2,20 +2,21 @@
 
 #include <cstdint>
 #include <filesystem>
+#include <optional>
 #include <string>
 #include <vector>
 
 #include "paceline/base/result.h"
+#include "paceline/base/time.h"
 #include "paceline/monitoring/report/report.h"
 
 // `paceline demo` starts each of its runs as a real `paceline train`, and watches it from outside.
 namespace paceline::cli {
 
 struct DemoFault {
-  double progress = 0;  // Share of the run after which the worker gets the signal.
+  double progress = 0;  // Share of the run after which the fault begins.
   std::uint32_t worker = 0;
-  void (*send)(int pid) = nullptr;
-  std::string verb;  // As in "worker 1 was killed".
+  std::optional<Duration> stall = {};  // Time for which the worker is frozen. Null kills it.
 };
 
 struct DemoRun {

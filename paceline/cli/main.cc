@@ -344,7 +344,7 @@ void hide_tokens(char** argv) {
     if (const auto key = net::parse_join_token(*argv)) {
       std::memset(*argv + key->address.size() + 1, '*', key->token.size());
       if (os::parent_shows(net::to_string(*key))) {
-        launch::notify(
+        launch::warn(
             "other users can read the token in the command that has started paceline. Give "
             "ADDRESS:PORT/TOKEN in PACELINE_JOIN instead");
       }
@@ -416,7 +416,8 @@ int main(int argc, char** argv) {
        "paceline demo",
        "Compares the policies and a gradient code on this machine. Four workers with emulated "
        "speeds train a small C++ model under BSP, ASP, SSP, DynamicSSP, ElasticBSP, and a gradient "
-       "code with the low-rank codec and faults. It takes less than a minute.",
+       "code with low-rank compression. One worker stalls in each run. It takes less than a "
+       "minute.",
        {{"--data DIR", "Folder of Fashion-MNIST, or `generated` (Debian's package if installed)",
          &demo.data},
         {"--images N", "Number of training images (12800)", &demo.images},

@@ -8,7 +8,7 @@ import signal
 import pytest
 from conftest import DEADLINE, ROOT, processes_of, start_script, wait_for_file
 
-ROW = re.compile(r"^(\w.*?) +[\d.]+s +[\d.]+x +([\d.]+)% ", re.M)
+ROW = re.compile(r"^(\w.*?) +[\d.]+s +[\d.]+x +\d+ +([\d.]+)% ", re.M)
 
 
 @pytest.mark.full
@@ -16,7 +16,7 @@ def test_the_demo_compares_its_runs_and_kills_a_worker(paceline, browser):
     demo = paceline("demo", "--data", "generated", env={"PATH": ""})
     assert demo.code == 0, demo.err
     rows = dict(ROW.findall(demo.out))
-    assert list(rows) == ["one fast worker", "BSP", "ASP", "SSP", "DynamicSSP", "ElasticBSP", "code + codec, faults"]
+    assert list(rows) == ["one fast worker", "BSP", "ASP", "SSP", "DynamicSSP", "ElasticBSP", "gradient code"]
     assert min(map(float, rows.values())) > 50  # Guessing gives 10%.
     text = " ".join(demo.out.split())
     assert "generated data" in text and "speeds are emulated" in text
@@ -28,7 +28,7 @@ def test_the_demo_compares_its_runs_and_kills_a_worker(paceline, browser):
     coded = json.loads((report.parent / "7/latest/summary.json").read_text())
     assert (coded["code"], coded["compression"]) == ("frc:s=1", "lowrank")
     # On a very busy machine the run may end before the demo can kill a worker.
-    assert ("was killed" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
+    assert ("survived a killed worker" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
     printed = dict(ROW.findall((ROOT / "README.md").read_text()))
     assert list(printed) == list(rows), "run tools/pictures --only demo"
 
@@ -37,9 +37,9 @@ def test_the_demo_compares_its_runs_and_kills_a_worker(paceline, browser):
     assert tab.locator("#machines tbody tr").count() == 4
     assert tab.locator("#results .scroll").evaluate("table => table.scrollWidth <= table.clientWidth")
     events = tab.locator("#events ol")
-    for fault in re.findall(r"worker \d was \w+", text):
-        top = events.get_by_text(f"{fault} by the demo").bounding_box()["y"] - events.bounding_box()["y"]
-        assert top < events.bounding_box()["height"], "the reader sees the fault without scrolling"
+    spared = re.search(r"ended before their stall: (.*?)\.|$", text)[1] or ""
+    stalled = [label for label in list(rows)[1:] if label not in spared.split(", ")]
+    assert stalled and events.get_by_text("Worker 0 was frozen by the demo").count() == len(stalled)
 
 
 def test_ctrl_c_ends_all_processes_of_the_demo(tmp_path):
