@@ -278,9 +278,10 @@ void Agent::Impl::follow_map() {
 void Agent::Impl::start_anew() {
   if (ending_.is_closing()) return;
   const std::uint64_t shared = std::min(progress_.shared.value_or(0), progress_.applied);
-  turn_.notify(cat("the other machine has trained more since the two lost each other. The last ",
-                   progress_.applied - shared, options_.is_script ? " steps" : " samples",
-                   " here do not count"));
+  turn_.notify(
+      cat("warning: the other machine has trained more since the two lost each other. The last ",
+          progress_.applied - shared, options_.is_script ? " steps" : " samples",
+          " here do not count"));
   progress_ = {};
   reached_ = 0;
   consensus_.set_progress(0);

@@ -48,7 +48,7 @@ void BestModelSearch::take(const CheckpointFetched& fetched) {
   attempts.retry_at = parts_.turn.now + parts_.options.election_timeout;
   if (fetched.progress) return fetched_.raise_to(*fetched.progress);
   if (attempts.left > 0) return;
-  parts_.turn.notify(cat("the run goes on without the best model of another machine: ",
+  parts_.turn.notify(cat("warning: the run goes on without the best model of another machine: ",
                          to_string(fetched.progress.error())));
 }
 

@@ -69,7 +69,8 @@ void CheckpointCopier::take(const CheckpointFetched& fetched) {
   } else if (std::exchange(problems_[part], error.code) != error.code) {
     const char* const what =
         part == core::ModelPart::BestModel ? "best model" : "newest checkpoint";
-    parts_.turn.notify(cat("this machine has no copy of the run's ", what, ": ", to_string(error)));
+    parts_.turn.notify(
+        cat("warning: this machine has no copy of the run's ", what, ": ", to_string(error)));
   }
 }
 

@@ -33,7 +33,7 @@ bool CheckpointSearch::advance(ClusterMap& map, const core::RunStats* stats) {
   std::optional<core::SavedProgress> beyond = stats->checkpoints.awaits_beyond;
   if (!map.wants_checkpoints()) {
     for (const auto& [id, wait] : std::exchange(waits_, {})) {
-      parts_.turn.notify(cat(name_of(map, id),
+      parts_.turn.notify(cat("warning: ", name_of(map, id),
                              " has a newer checkpoint than this machine. To use it, resume there"));
     }
     return false;
@@ -141,7 +141,7 @@ void CheckpointSearch::search(ClusterMap& map, const core::SavedProgress& beyond
   if (best->presence == Presence::Lost) {
     if (std::exchange(wait.is_announced, true)) return;
     const Duration limit = wait_limit(map, *best, beyond, trained);
-    turn.notify(cat("no worker has the newest model. The run waits up to ",
+    turn.notify(cat("warning: no worker has the newest model. The run waits up to ",
                     fixed(to_seconds(wait.since + limit - turn.now), 0), " s for ", name,
                     ", which has a checkpoint (cluster.rejoin_timeout)"));
   } else if (turn.has_come(wait.retry_at)) {
@@ -155,7 +155,7 @@ void CheckpointSearch::search(ClusterMap& map, const core::SavedProgress& beyond
 
 void CheckpointSearch::give_up(const ClusterMap& map, Host& host, const std::string& why) {
   parts_.turn.notify(
-      cat("the run goes on without the checkpoint of ", name_of(map, host.id), ": ", why));
+      cat("warning: the run goes on without the checkpoint of ", name_of(map, host.id), ": ", why));
   host.offer.checkpoint.forget_checkpoints();
   waits_.erase(host.id);
 }

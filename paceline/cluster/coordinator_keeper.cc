@@ -113,7 +113,7 @@ void CoordinatorKeeper::end_if_frozen(const Child& child) {
   if (!suspected_) suspected_ = turn.now;
   if (!turn.has_come(*suspected_ + kSecondLook)) return;
   suspected_ = Time::max();
-  turn.notify("the coordinator no longer responds");
+  turn.notify("warning: the coordinator no longer responds");
   parts_.children.kill(kCoordinator);
 }
 

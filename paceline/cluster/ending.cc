@@ -88,7 +88,7 @@ void Ending::watch_leader() {
   const std::optional<Outage>& outage = minority_.outage();
   if (outage && !std::exchange(has_said_alone_, true)) {
     workers_.save_cache();
-    turn.notify(cat(outage->cause, ". ", outage->advice));
+    turn.notify(cat("warning: ", outage->cause, ". ", outage->advice));
   }
   if (const std::optional<Error> error = minority_.timeout_error()) {
     // This host has not failed, and a scheduler should start it again.

@@ -68,7 +68,7 @@ void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traff
   const double needed = std::ceil(static_cast<double>(holders) / busy);
   has_advised_ = true;
   parts_.turn.notify(cat(
-      "the link of ", name_of(map, map.shards.front()),
+      "warning: the link of ", name_of(map, map.shards.front()),
       " limits the run: the workers of other machines compute at most ", fixed(100 * busy, 0),
       "% of the time. To share its traffic, add --set cluster.server_hosts=",
       fixed(std::min(needed, static_cast<double>(max_holders)), 0),

@@ -34,8 +34,8 @@ std::optional<Loss> ShardPlanner::loss_of(const ClusterMap& map, std::uint32_t i
   if (stats == nullptr || index >= stats->server_silence.size()) return std::nullopt;
   const Duration silence = stats->server_silence[index];
   if (silence <= parts_.options.server_timeout) return std::nullopt;
-  parts_.turn.notify(
-      cat(to_string(node), " has been silent for ", fixed(to_seconds(silence), 0), " s"));
+  parts_.turn.notify(cat("warning: ", to_string(node), " has been silent for ",
+                         fixed(to_seconds(silence), 0), " s"));
   return Loss{node, {0, kSigKill, "killed by signal 9 (SIGKILL)"}, is_local};
 }
 

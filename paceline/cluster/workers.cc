@@ -125,7 +125,8 @@ void Workers::advise_main_first(const ClusterMap& map, const Child& child) {
   if (workers_on_machine(map, *map.find(parts_.self)) < 2) return;
   if (std::exchange(has_advised_, true)) return;
   parts_.turn.notify(
-      "the script failed before its training loop, while other workers ran on this machine. "
+      "warning: the script failed before its training loop, while other workers ran on this "
+      "machine. "
       "If they write the same files, such as a cache, add --main-first");
 }
 

@@ -17,7 +17,8 @@ void report_gpu_failure(RunProcess& process, const Error& error) {
     process.send(cluster::DeviceFailed{});
     process.send(core::Stop{ExitCode::Failed, why});
   } else {
-    process.send(Notice{cat(to_string(process.self()), " is lost, because ", why)});
+    process.send(Notice{.text = cat(to_string(process.self()), " is lost, because ", why),
+                        .is_warning = true});
   }
 }
 

@@ -101,6 +101,10 @@ class Host {
     script_failures_.note_shown(text);
     if (options_.on_notice) options_.on_notice(text, topic);
   }
+  void notice(const Notice& told) {
+    notice(cat(told.is_warning ? "warning: " : "", view_.with_machine(told.text, told.topic)),
+           told.topic);
+  }
   void detail(NodeId node, const std::string& text) const {
     if (options_.on_detail)
       options_.on_detail(cat(to_string(node.role), " ", node.index, " ", text));
@@ -135,7 +139,9 @@ class Host {
     const cluster::ClusterMap& map = agent_.map();
     if (map.stopping && map.stage == cluster::Stage::New && refusals_.holds_reason_of_main())
       return;
-    if (!refusals_.are_quoted_in(notify.text)) notice(notify.text, notify.topic);
+    if (refusals_.are_quoted_in(notify.text)) return;
+    const bool is_loss = notify.topic.kind == core::Topic::Kind::Lost;
+    notice(cat(is_loss ? "warning: " : "", notify.text), notify.topic);
   }
   void carry_out(const cluster::Reply& reply);
   void carry_out(const cluster::FetchCheckpoint& fetch);
@@ -283,7 +289,7 @@ void Host::read_inbox() {
   for (Inbox::Mail& mail : port().inbox().take()) {
     if (const auto* input = std::get_if<cluster::Input>(&mail)) feed(*input);
     if (auto* question = std::get_if<Question>(&mail)) handler_.take(std::move(*question));
-    if (const auto* said = std::get_if<Notice>(&mail)) notice(said->text);
+    if (const auto* said = std::get_if<Notice>(&mail)) notice(*said);
     if (const auto* task = std::get_if<Inbox::Task>(&mail)) (*task)();
   }
 }
@@ -304,8 +310,7 @@ void Host::take(Children::News news) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // The coordinator's own host has shown its warnings already.
-    if ((!told->is_relayed || !is_current) && !refusals_.are_quoted_in(told->text))
-      notice(view_.with_machine(told->text, told->topic), told->topic);
+    if ((!told->is_relayed || !is_current) && !refusals_.are_quoted_in(told->text)) notice(*told);
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);

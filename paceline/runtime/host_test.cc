@@ -269,6 +269,7 @@ TEST_F(HostTest, SigtermLeavesTheModelTime) {
   kill(run.pid, SIGTERM);
   EXPECT_EQ(run.end(), 143);
   EXPECT_THAT(run.said, HasSubstr("model 'last.safetensors' ''"));
+  EXPECT_THAT(run.said, testing::Not(HasSubstr("once more")));
 }
 
 }  // namespace host_test

@@ -69,6 +69,7 @@ struct Notice {
   std::string text;         // For the user.
   bool is_relayed = false;  // A worker repeats a warning of the coordinator.
   core::Topic topic = {};
+  bool is_warning = false;
 };
 // Paceline refuses this worker. Its host tells the user.
 struct Refusal {

@@ -62,7 +62,10 @@ net::GatewayOptions Port::options_for(const std::string& address, Duration link_
                 if (message) inbox_.post(cluster::Heard{from, std::move(*message)});
               },
           .on_traffic = [this](HostId from) { inbox_.post(cluster::Traffic{from}); },
-          .on_warning = [this](const std::string& text) { inbox_.post(Notice{text}); },
+          .on_warning =
+              [this](const std::string& text) {
+                inbox_.post(Notice{.text = text, .is_warning = true});
+              },
           .link_timeout = link_timeout};
 }
 

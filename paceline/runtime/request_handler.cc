@@ -220,7 +220,8 @@ void RequestHandler::warn_of_newer_checkpoint(const AskJoin& join) const {
   const store::RunFolder own{options_.history.parent_path()};
   if (join.checkpoint.progress <= store::newest_progress(own.checkpoints()).value_or(0)) return;
   options_.on_notice(
-      cat(join.offer.name, " has a newer checkpoint than this run, in ", join.checkpoint.folder,
+      cat("warning: ", join.offer.name, " has a newer checkpoint than this run, in ",
+          join.checkpoint.folder,
           ". To use it, stop this run, and give that folder to --resume, there or as a copy here"));
 }
 

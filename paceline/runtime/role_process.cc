@@ -201,7 +201,8 @@ core::Stop judge_training(RunProcess& process, const core::Stop& stop,
                           const core::RunStats& stats) {
   if (process.config().is_script() || stop.exit_code != ExitCode::Ok) return stop;
   if (const auto failure = divergence_failure(stats)) return *failure;
-  if (const auto warning = divergence_warning(stats)) process.send(Notice{*warning});
+  if (const auto warning = divergence_warning(stats))
+    process.send(Notice{.text = *warning, .is_warning = true});
   return stop;
 }
 

@@ -155,9 +155,9 @@ void RunProcess::log(core::Level level, const std::string& text, core::Topic top
       cat(time, ".", milliseconds, "Z", level_field(level), machine_name(), " ",
           to_string(self_.role), " ", self_.index, ": ", printable_lines(text), "\n");
   os::write_all(log_.get(), line);  // in one piece, whoever else writes
-  // The user sees the coordinator's warnings.
+  // The user sees the coordinator's warnings. A line that begins with "waiting" is only progress.
   if (self_ == kCoordinator && level == core::Level::Warning)
-    send(Notice{.text = text, .topic = topic});
+    send(Notice{.text = text, .topic = topic, .is_warning = !text.starts_with("waiting ")});
 }
 
 std::function<Status(const core::Save&)> RunProcess::model_cache() {
@@ -208,7 +208,7 @@ Status RunProcess::check_memory(const core::HostLoad& load) {
   if (!warning) return fail(warning.error());
   if (warning->empty() || job_.local != 0) return {};
   log(core::Level::Warning, *warning);
-  send(Notice{*warning});
+  send(Notice{.text = *warning, .is_warning = true});
   return {};
 }
 
@@ -243,7 +243,7 @@ void RunProcess::tell_agent(const core::Input& input) {
   if (received == nullptr || received->from != kCoordinator) return;
   if (const auto* notice = std::get_if<protocol::Notice>(&received->message)) {
     log(core::Level::Warning, notice->text);
-    send(Notice{.text = notice->text, .is_relayed = true});
+    send(Notice{.text = notice->text, .is_relayed = true, .is_warning = true});
   }
   const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
   if (expelled != nullptr && expelled->incarnation == 0) {

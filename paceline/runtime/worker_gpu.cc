@@ -53,7 +53,7 @@ void use_model_gpu(RunProcess& process, const core::ModelDevice& model, bool has
     const std::string text = cat("Paceline's own arithmetic for ", to_string(process.self()),
                                  " computes on the CPU: ", to_string(attached.error()));
     process.log(core::Level::Warning, text);
-    if (job.local == 0) process.send(Notice{text});
+    if (job.local == 0) process.send(Notice{.text = text, .is_warning = true});
   }
   Sharing sharing{.offer = {.torch_folder = model.torch_folder},
                   .folder = job.local == 0 ? job.sockets : "",

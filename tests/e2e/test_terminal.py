@@ -72,7 +72,7 @@ def test_the_block_stays_below_a_scripts_output_and_leaves_no_trace(tmp_path, pu
         # A notice goes above the bars.
         processes = json.loads((tmp_path / "runs/latest/processes.json").read_text())["processes"]
         os.kill(next(process["pid"] for process in processes if process["rank"] == 1), signal.SIGKILL)
-        shell.wait_for("the notice", lambda lines: any(line.startswith("paceline: worker 1 is") for line in lines))
+        shell.wait_for("the notice", lambda lines: any("paceline: warning: worker 1 is" in line for line in lines))
         assert above_block(shell, "inner:  30") == shown
         puppet("inner.close(); outer.close()")
         expected.append("outer:  30")

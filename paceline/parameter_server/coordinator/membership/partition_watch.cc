@@ -86,7 +86,7 @@ void PartitionWatch::report(const std::vector<core::PartitionStats>& before) {
   }
   const Duration left = options_.quorum.timeout - (out_.now() - missing_since_);
   out_.log(core::Level::Warning,
-           missing.empty() ? "each partition has a host now, so the wait is over"
+           missing.empty() ? "waiting is over, because each partition has a host now"
                            : cat("no host of the run holds ", holders_.describe(missing),
                                  ". The run waits up to ", fixed(to_seconds(left), 0),
                                  " s for a host that joins with that data (cluster.join_timeout)"));
