@@ -198,6 +198,28 @@ atexit.register(lambda: [pathlib.Path(file).read_text() for file in uploads])
     assert last_state(first_page) == "Failed"
 
 
+def test_both_sites_show_why_the_second_script_has_failed_after_its_loop(tmp_path, start, show):
+    failed = str(tmp_path / "failed")
+    ending = f"""
+if not paceline.is_main():
+    __import__("atexit").register(pathlib.Path({failed!r}).write_text, "")
+    raise OSError("no room")
+open({failed!r}).read()
+"""
+    os.mkfifo(failed)
+    script = tmp_path / "train.py"
+    loader = "DataLoader(paceline.partitioned({os.path.basename(os.getcwd()): torch.ones(40, 4)}),"
+    loop = endless_script().replace("DataLoader(torch.ones(4000, 4),", loader).replace("10_000", "1")
+    script.write_text(loop + ending)
+    run = start("run", "--sync", "bsp", OPEN, "--min-machines", "2", "-n", "1", script)
+    first_page = show(run.url())
+    other = start("join", run.said(r"paceline join (\S+)"), "-n", "1", script, host="second")
+    assert last_state(first_page) == "Trained, but a script has failed"
+    assert other.process.wait(DEADLINE) == 4
+    for page in (first_page, show(start("watch", host="second").url())):
+        page.locator("#alerts > .banner.bad", has_text="OSError: no room").first.wait_for()
+
+
 def test_a_hidden_tab_gets_the_end_with_the_runs_step_of_a_failure(demo, show):
     run = demo(*ENDLESS)
     page = show(run.url())

@@ -15,6 +15,8 @@ namespace {
 constexpr double kOverdueSeconds = 5;
 
 RunState state_after(std::string_view exit, const Json& status) {
+  if (exit == to_string(ExitCode::Ok) && !text(status, "failure").empty())
+    return {"trained", "trained, but a script has failed", "warn", true};
   if (exit == to_string(ExitCode::Ok) && field(status, "script_end_unknown") == true)
     return {"trained", "trained; the script ends on another host", "quiet", true};
   if (exit == to_string(ExitCode::Ok)) return {"finished", "finished", "good", true};

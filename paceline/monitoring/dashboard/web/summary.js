@@ -126,6 +126,7 @@ function showAlerts({ runs }) {
     const note = ({ machine, seconds } = {}) => [runs.length > 1 && run.label, machine, isNumber(seconds) && `at ${clockText(seconds)}`].filter(Boolean).join(", ");
     const error = run.summary?.error;
     if (error) active.push(banner("bad", error.where ? `${error.where}: ${error.what}` : error.what, error.fix, note()));
+    else if (run.status.failure) active.push(banner("bad", run.status.failure, null, note()));
     for (const problem of ["best_problem", "target_problem", "optimizer_problem"]) {
       if (run.summary?.[problem]) active.push(banner("warn", run.summary[problem], null, note()));
     }
