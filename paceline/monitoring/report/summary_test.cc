@@ -220,6 +220,7 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   stats.phase = core::Phase::Training;
   stats.training = true;
   stats.samples = {.applied = 20};
+  stats.pushes.differences = {{"policy", "why"}};
   // The slower main script has validated for 4 s. Alone, the faster one needs 20 * 0.8 + 2 s.
   stats.workers = {{.timing = {.side_seconds = 4, .run_seconds = 15}, .cost = {.batch = 1.6}},
                    {.cost = {.batch = 0.8}}};

@@ -452,7 +452,7 @@ class Stream(Seeds):
     def _lose_samples(self) -> None:
         self.has_lost_samples = True
         logger.warning(
-            "paceline: some samples of a lost worker are not trained, because the stream cannot be read again"
+            "paceline: warning: some samples of a lost worker are not trained, because the stream cannot be read again"
         )
 
     def _processes_for(self, epoch: Epoch, kept: Processes | None) -> Processes | None:
