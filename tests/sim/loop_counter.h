@@ -27,6 +27,7 @@ class LoopCounter {
 
   // The run has this step for the script, or the script's loop ends before it.
   void reach(std::uint64_t step) {
+    leads_ &= !(is_successor_ && step > iterations_);
     if (step != iterations_ && !leads_) tell(cluster::LoopCount::Wrong);
     leads_ |= is_chosen_ && !is_wrong();
   }

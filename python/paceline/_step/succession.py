@@ -27,12 +27,16 @@ class Succession(Watcher):
         self._settings, self._cursor, self._tracker = settings, cursor, tracker
         # Whether the script has begun to work as the main one. From then on, the verdict names each mismatch.
         self._leads = settings.is_main_now and not settings.starts_late
+        self._is_first_main = self._leads
         self._is_right: bool | None = None  # What the agent knows.
 
     def must_wait(self, assignment: Assignment) -> bool:
         """Says whether the script must not train this assignment yet."""
         step = self._cursor().progress.run_start + assignment.step
-        self._check(not assignment.is_extra and step == self._tracker().expected_step)
+        expected = self._tracker().expected_step
+        if step > expected and not self._is_first_main:  # A lost host may have returned with more steps.
+            self._leads = False
+        self._check(not assignment.is_extra and step == expected)
         is_chosen = bool(_worker.is_main())
         self._leads = is_chosen and self._is_right is not False
         return is_chosen and not self._leads
