@@ -160,7 +160,9 @@ void Workers::listen(Slot& slot, const Child& child) {
 // host. Another exception stops the run only if the main script raises it too.
 void Workers::note_failure(const ClusterMap& map, const Slot& slot, const Child& child) {
   using Kind = ScriptRaised::Kind;
-  const bool is_refused = child.refusal && child.refusal->is_for_good && map.stage == Stage::New;
+  // A resumed run may refuse a script because of the checkpoint, which the main script meets too.
+  const bool is_first_start = map.stage == Stage::New && !parts_.options.is_resumed;
+  const bool is_refused = child.refusal && child.refusal->is_for_good && is_first_start;
   if (!parts_.options.is_script || child.is_main || !(child.exception || is_refused)) return;
   // A shell script may go on after one of its programs has failed.
   const bool is_at_start = !is_refused && child.exception->kind == Kind::AtStart;
