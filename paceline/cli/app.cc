@@ -13,7 +13,6 @@
 #include "paceline/base/text.h"
 #include "paceline/cli/completion.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
 #include "paceline/os/self.h"
 
@@ -237,8 +236,11 @@ int complete(std::span<const std::string> words, const std::vector<Command>& com
 void warn_of_unknown_variables(const Command& command) {
   const bool is_invited = !launch::variable(launch::kInvitationVariable).empty();
   if (command.group == Group::Internal || is_invited) return;
-  for (const std::string& name : launch::unknown_variables(os::environment()))
-    launch::notify(cat("warning: the environment variable ", name, " has no effect on Paceline"));
+  for (const std::string& name : launch::unknown_variables(os::environment())) {
+    const std::string line =
+        cat("paceline: warning: the environment variable ", name, " has no effect on Paceline\n");
+    (void)std::fputs(line.c_str(), stderr);
+  }
 }
 
 int run(const std::vector<std::string>& words, bool json, const std::vector<Command>& commands) {
