@@ -209,11 +209,12 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   ++slot.report.deaths;
   slot.report.count = count_after(child, slot.report.count);
   slot.report.last = death_of(*child.ended);
-  // Leaving on request is not a failure, and the coordinator has said why it refuses a worker.
-  if (has_left(child) || child.refusal) slot.report.last.exit_code = 0;
+  // Leaving on request is not a failure, and the run has said why it refuses a worker.
+  const bool is_refused = child.refusal || child.is_script_refused;
+  if (has_left(child) || is_refused) slot.report.last.exit_code = 0;
   slot.report.out_of_memory = child.out_of_memory;
   slot.report.device_failure = child.device_failure;
-  if (child.has_ended_well() || child.refusal || child.is_script_refused || !may_start) return;
+  if (child.has_ended_well() || is_refused || !may_start) return;
   const std::string name = to_string(slot.report.node);
   const char* const outlook = due                    ? "; restarting it"
                               : child.device_failure ? "; it stays out of the run"

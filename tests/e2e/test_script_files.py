@@ -153,6 +153,6 @@ def test_replayed_epochs_print_no_metrics_and_change_no_file(tmp_path, engine):
     resumed = train(3, "second", "--resume", "latest")
     lines = [f"<{epoch}: 4 batches>" for epoch in range(3)]
     assert re.findall("<.*>", resumed.stdout + resumed.stderr) == [lines[2]] * 2
-    assert "replayed epochs 0 to 1" in resumed.stderr and "paceline.epochs(" in resumed.stderr
+    assert "replayed epochs 1 to 2" in resumed.stderr and "paceline.epochs(" in resumed.stderr
     assert [path.read_text() for path in sorted(tmp_path.glob("log-*"))] == [*lines, "".join(lines)]
     assert "metrics of epoch 3 are false" in train(3, "third", "--resume", "latest").stderr

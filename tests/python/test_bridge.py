@@ -29,7 +29,7 @@ def test_the_stubs_are_up_to_date(tmp_path):
         (_worker.Action, "lockstep/worker/script_state.h", "Action"),
         (_worker.Activity, "protocol/common_messages.h", "Kind"),
         (_worker.Answer, "python_bridge/exchange.h", "Answer"),
-        (_worker.AuditResult, "protocol/lockstep_messages.h", "AuditResult"),
+        (_worker.AuditResult, "protocol/common_messages.h", "AuditResult"),
         (_worker.BaseRole, "lockstep/worker/script_state.h", "BaseRole"),
         (_worker.Certainty, "protocol/lockstep_messages.h", "Certainty"),
         (_worker.Effect, "protocol/lockstep_messages.h", "Effect"),

@@ -116,10 +116,10 @@ def test_a_scheduler_is_found_without_the_constructor_of_its_base(make):
 
 def test_the_servers_refuse_an_unknown_wrapper():
     wrapper = Wrapper(SGD((model := nn.Linear(1, 1)).parameters()))
+    enrollment = SimpleNamespace(is_decoded=False, auditing=SimpleNamespace(may_count=False))
+    replica = Replica(FlatModel([model]), [wrapper.optimizer], [], [], None, Progress())
     with pytest.raises(paceline.InvalidArgument, match="Wrapper"):
-        PolicyBackend(
-            SimpleNamespace(code=""), None, Replica(FlatModel([model]), [wrapper.optimizer], [], [], None, Progress())
-        )
+        PolicyBackend(SimpleNamespace(code=""), enrollment, replica)
 
 
 def test_the_missing_sampler_names_its_replacement():

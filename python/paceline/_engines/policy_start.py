@@ -114,7 +114,7 @@ def join(
             "shuffling": _shuffling_text(replica.order),
             "batching": enrollment.batching,
             "may_count": enrollment.auditing.may_count,
-            "has_position": replica.order is not None and replica.order.has_position,
+            **({"has_position": True} if replica.order is not None and replica.order.has_position else {}),
         },
         "scalars": scalars,
         "profile": enrollment.profile,

@@ -20,6 +20,7 @@ from paceline._step.window import Window
 
 _MAX_RATIO = 1.25  # Largest ratio between the shares of two epochs that counts as no change.
 _WATCHED_ITERATIONS = 2  # A sum needs the loss of each iteration, and a line of a log does not.
+_PATCHES = contextlib.ExitStack()  # They change a class, so a process has one set of them.
 
 
 class LossReads:
@@ -31,22 +32,22 @@ class LossReads:
     def __init__(self) -> None:
         self._reads: list[bool] = []  # One for each watched iteration.
         self._has_read: bool | None = None  # None unless the open iteration is watched.
-        self._patches = contextlib.ExitStack()
 
     @property
     def are_regular(self) -> bool:
         return len(self._reads) == _WATCHED_ITERATIONS and all(self._reads)
 
     def begin_iteration(self) -> None:
+        _PATCHES.close()
         if len(self._reads) < _WATCHED_ITERATIONS:
             self._has_read = False
             for name in ("item", "__float__", "detach"):
                 watched = self._watched(getattr(torch.Tensor, name))
-                self._patches.callback(_patches.LOSS_READS.replace(torch.Tensor, name, watched))
+                _PATCHES.callback(_patches.LOSS_READS.replace(torch.Tensor, name, watched))
 
     def end_iteration(self, has_trained: bool) -> None:
         """A script may only look at its first batch."""
-        self._patches.close()
+        _PATCHES.close()
         if has_trained and self._has_read is not None:
             self._reads.append(self._has_read)
         self._has_read = None
