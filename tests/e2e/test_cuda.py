@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.full, pytest.mark.usefixtures("sim_device")]
 STAND_IN = BUILD / "bin/cuda"
 WEIGHTS = 64 * 96 + 96 * 128 + 128 * 4
 
-# The middle weight has strides, as one in `channels_last` has. A worker notes the bytes that PyTorch has copied.
+# The middle weight has strides, as one in `channels_last` has. A worker notes the bytes that PyTorch has copied in
+# each step. The pass of an audit is no step, and copies a sketch of a fixed size.
 SCRIPT = """
 import sys
 import sim_device, torch, paceline
@@ -36,14 +37,16 @@ scaler = torch.amp.GradScaler("sim", enabled=has_scaler, growth_interval=3)
 paceline.prepare(model, optimizer, loader, scaler, depends_on_iteration_count=False)
 for inputs, labels in loader:
     sim_device.moved.clear()
+    before = paceline.steps()
     optimizer.zero_grad()
     scaler.scale(nn.functional.cross_entropy(model(inputs.to("sim")), labels.to("sim"))).backward()
     scaler.unscale_(optimizer)
     nn.utils.clip_grad_norm_(model.parameters(), 1.0, foreach=False)
     scaler.step(optimizer)
     scaler.update()
-    with open("staged", "a") as file:
-        print(sim_device.moved.total(), file=file)
+    if paceline.steps() > before:
+        with open("staged", "a") as file:
+            print(sim_device.moved.total(), file=file)
 """
 
 # With this range no worker computes ahead, so the bits do not depend on timing.
@@ -113,7 +116,7 @@ def assert_no_pass_in_a_step(run):
     """The start takes a few passes. One in each of the eight steps would take more."""
     on_cpu, on_gpu = run.floats()
     assert on_cpu < 4 * WEIGHTS and on_gpu > 32 * WEIGHTS
-    assert run.staged()[-1] < WEIGHTS
+    assert len(run.staged()) >= 8 and run.staged()[-1] < WEIGHTS
 
 
 def test_workers_that_may_compute_ahead_need_no_pass_either(tmp_path):

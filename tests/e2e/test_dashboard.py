@@ -150,7 +150,9 @@ def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browse
 
     summary = tmp_path / "runs/latest/summary.json"
     resumed = {"samples": 1200, "seconds": 2, "ledger": {"unit": "batches", "trained": 40, "before": 30}}
-    summary.write_text(json.dumps(json.loads(summary.read_text()) | resumed))
+    stated = json.loads(summary.read_text())
+    resumed |= {"run_seconds": 2, "time": stated["time"] | {"run_seconds": 2}}
+    summary.write_text(json.dumps(stated | resumed))
     subprocess.run([PACELINE, "report", "latest"], cwd=tmp_path, check=True, timeout=DEADLINE)
     page, _ = open_page(browser, (tmp_path / "report.html").as_uri())
     assert page.inner_text(".figure:has-text('samples/s') .value") == "150", "the earlier run's samples do not count"
