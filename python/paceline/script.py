@@ -440,7 +440,8 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
     A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier
-    ones too. It sees one batch in each, which changes nothing, and validates.
+    ones too. It sees one batch in each, which changes nothing, and validates. Under `--sync` and `--code` it always
+    passes through the first epoch, in which it audits the loss.
 
     Parameters
     ----------

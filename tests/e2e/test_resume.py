@@ -87,6 +87,7 @@ data = torch.utils.data.TensorDataset(x, (x.sum(1) > 0).long(), torch.arange(640
 loader = torch.utils.data.DataLoader(data, batch_size=8, shuffle=True)
 model = torch.nn.Linear(8, 2)
 optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
+scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
 model, optimizer, loader = paceline.prepare(model, optimizer, loader)
 with open(folder / f"seen-{dies}-{paceline.rank()}", "w", buffering=1) as seen:
     for epoch in paceline.epochs(6):
@@ -95,9 +96,11 @@ with open(folder / f"seen-{dies}-{paceline.rank()}", "w", buffering=1) as seen:
             torch.nn.functional.cross_entropy(model(inputs), labels).backward()
             optimizer.step()
             print(epoch, *indices.tolist(), file=seen)
+            assert epoch < 4 or scheduler.get_last_lr() == [0.01 * 0.5**epoch]
             if dies and epoch == 3:
                 os.kill(os.getppid(), signal.SIGKILL)
                 signal.pause()
+        scheduler.step()
 """
 
 
@@ -132,9 +135,9 @@ def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     done, lines = run(False)
     assert done.returncode == 0, done.stderr
     epochs = [epoch for epoch, *_ in lines]
-    assert epochs.count(0) == 0 and epochs.count(1) <= 1, (
-        "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
-    )
+    assert epochs.count(1) <= 1, "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
+    assert not (tmp_path / "seen-False-0").read_text().startswith("0 ")
+    assert epochs.count(0) == 2 * 4, "each other worker makes the passes of its audit in the first epoch"
     for epoch in (4, 5):
         assert sorted(i for e, *indices in lines if e == epoch for i in indices) == list(range(640))
 
