@@ -15,7 +15,7 @@ import urllib.parse
 import pytest
 from conftest import DEADLINE, PACELINE, endless_script, hear_ctrl_c, wait_for
 
-SCRIPT = endless_script()
+SCRIPT = endless_script().replace("optimizer, loader)", "optimizer, loader, depends_on_iteration_count=False)")
 SLOWLY = ["-n", "1", "--step-floor-ms", "100"]
 
 
