@@ -215,6 +215,16 @@ TEST_F(Prepare, ATableInTheOrderOfItsDatesIsValidatedOnItsLatestRows) {
   EXPECT_LT(held_out(prepared().value()).front(), 10);
 }
 
+TEST_F(Prepare, DatesThatAreWrittenAsNumbersOrderATableToo) {
+  const auto has_time = [&](int first, int step) {
+    const auto line = [&](int i) { return cat(first + i * step, ",", std::sin(i / 9.0)); };
+    return load(table("x,y", 300, line)).manifest.schema.features[0].orders_rows;
+  };
+  EXPECT_TRUE(has_time(1'600'000'000, 86'400));
+  EXPECT_TRUE(has_time(20'200'101, 100));
+  EXPECT_FALSE(has_time(500, 10)) << "a table may be sorted by any feature";
+}
+
 TEST_F(Prepare, TheLatestRowsAreThoseWithALabel) {
   const PreparedData data =
       load(table("x,y", 300, [](int i) { return cat(day(i), ",", i < 200 ? cat(i + 0.25) : ""); }));

@@ -44,10 +44,20 @@ CounterRole counter_role(std::string name, const NumberProfile& numbers, std::ui
   constexpr std::uint64_t kMinShuffled = 50;
   constexpr double kFirstYear = 1500;
   constexpr double kLastYear = 2200;
+  constexpr double kLeastStamp = 1e7;  // Of dates such as 20240131, and of Unix times.
   const bool is_sorted = numbers.disorder() == 0;
-  const std::vector<double>& sample = numbers.sample();
   if (rows < (is_sorted ? kMinSorted : kMinShuffled) || !numbers.has_only_integers() ||
-      numbers.is_constant() || numbers.max() - numbers.min() > 2 * static_cast<double>(rows) ||
+      numbers.is_constant())
+    return CounterRole::None;
+
+  // Rows that are grouped by a place or a customer drift too. Only the name tells their ID apart.
+  for (char& c : name) c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
+  const bool is_named_id = name.ends_with("id") || name == "index" || name.starts_with("unnamed");
+  const bool is_time = is_sorted && order == TargetOrder::Drifting && !is_named_id;
+  if (is_time && numbers.min() >= kLeastStamp) return CounterRole::Stamp;
+
+  const std::vector<double>& sample = numbers.sample();
+  if (numbers.max() - numbers.min() > 2 * static_cast<double>(rows) ||
       std::set(sample.begin(), sample.end()).size() < sample.size())
     return CounterRole::None;
 
@@ -58,10 +68,6 @@ CounterRole counter_role(std::string name, const NumberProfile& numbers, std::ui
     const bool reveals_target = is_sorted && order == TargetOrder::Sorted && !are_years;
     return reveals_target ? CounterRole::Id : CounterRole::None;
   }
-  // Rows that are grouped by a place or a customer drift too. Only the name tells their ID apart.
-  for (char& c : name) c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
-  const bool is_named_id = name.ends_with("id") || name == "index" || name.starts_with("unnamed");
-  const bool is_time = is_sorted && order == TargetOrder::Drifting && !is_named_id;
   return is_time ? CounterRole::Time : CounterRole::Id;
 }
 

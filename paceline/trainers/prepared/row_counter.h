@@ -44,6 +44,7 @@ enum class CounterRole : std::uint8_t {
   None,  // The column is an ordinary number.
   Id,    // It reveals the target, or says nothing about it.
   Time,
+  Stamp,  // It is a time, but does not count the rows.
 };
 
 // `numbers` are those of the training rows, and `rows` counts all rows.

@@ -90,7 +90,7 @@ void TableProfile::add(const ChainedRows& rows, const RowReader& targets, std::s
   }
 }
 
-// The first column of dates in order is the table's time. Without one, a row counter may be.
+// The first column of dates in order is the table's time. Without one, an integer may be.
 std::vector<Decision> TableProfile::decide_features(bool is_regression) const {
   std::vector<Decision> decisions;
   bool has_time = false;
@@ -109,9 +109,9 @@ std::vector<Decision> TableProfile::decide_features(bool is_regression) const {
     if (profile.type() != ColumnType::Auto || !is_plain_number(decisions[i])) continue;
     Column& feature = decisions[i].features.front();
     const CounterRole role = counter_role(feature.name, profile.numbers(), rows_, order);
-    if (role == CounterRole::Time && !has_time) {
+    if ((role == CounterRole::Time || role == CounterRole::Stamp) && !has_time) {
       has_time = feature.orders_rows = true;
-    } else if (role != CounterRole::None) {
+    } else if (role == CounterRole::Time || role == CounterRole::Id) {
       decisions[i] = profile.left_out("a row counter (--numeric keeps it)");
     }
   }
