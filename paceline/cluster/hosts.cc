@@ -211,6 +211,7 @@ void announce(const ClusterMap& before, const ClusterMap& map, const Parts& part
   if (!is_watched || !map.stopping || map.stopping == before.stopping) return;
   if (map.stopping->exit_code == ExitCode::Ok) return;
   const bool saves = map.stage != Stage::New;
+  if (!saves && map.stopping->exit_code == ExitCode::Failed) return;  // The error follows at once.
   const bool is_ctrl_c = map.stopping->why == "Ctrl+C";
   turn.notify(cat("stopping: ", map.stopping->why, saves ? "; saving the model" : "",
                   saves && is_ctrl_c ? " (Ctrl+C once more: end at once, without it)" : ""));

@@ -426,6 +426,10 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result,
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.error && has_trained_nothing(result)) return notify(to_string(*result.error));
+  if (result.is_refused) {
+    if (result.setup_seconds) notify(where_the_model_is(hosting, result, "the model is in "));
+    return notify(to_string(*result.error));
+  }
   if (result.setup_seconds) {
     std::string model = where_the_model_is(hosting, result, "");
     if (const std::string files = main_files_text(result.folder); !files.empty())

@@ -223,7 +223,7 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
   std::string_view key = unnamed_data_key(config, args);
   if (!config.model.program.empty() && !names_key(args, "model.program")) key = "model.program";
   if (key.empty()) return {};
-  return invalid("a run's folder may choose no program and no path",
+  return invalid("a resume must name the run's data and program again",
                  cat("if you trust it, add ", input_words(config),
                      config.model.program.empty() ? "" : ", with the program's arguments"),
                  std::string(key));

@@ -725,6 +725,7 @@ HostResult Host::result() {
                     .remote_model = exit_->remote_model,
                     .is_cut_off = exit_->is_cut_off};
   if (const auto why = result.error ? refusals_.take_reason_of(result.error->what) : std::nullopt) {
+    result.is_refused = true;
     result.error = {result.error->code, *why};
   } else if (result.error && result.error->fix.empty()) {
     const std::string logs = (folder.path / "logs").string();

@@ -77,6 +77,7 @@ struct HostResult {
   bool is_script_cut_short = false;        // The same.
   std::string remote_model = {};           // The same.
   bool is_cut_off = false;                 // The same.
+  bool is_refused = false;                 // `error` is a refusal of the script.
   std::vector<std::string> refusals = {};  // Unseen lines about refused and failed scripts.
   std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
 };

@@ -165,7 +165,9 @@ def test_a_refusal_shows_its_reason_and_no_lost_worker(tmp_path, text, options, 
     assert done.returncode != 0
     lines = done.stderr.splitlines()
     assert reason in lines[-1], done.stderr
-    assert len(lines) == 1 or "paceline: model: " in done.stderr, "only a run that has trained has other news"
+    assert len(lines) == 1 or (len(lines) == 2 and "the model is in" in lines[0]), (
+        "only a run that has trained has other news"
+    )
     assert not re.search("(is|was) lost", done.stderr)
 
 

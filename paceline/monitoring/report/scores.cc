@@ -43,7 +43,7 @@ std::optional<double> r2_of(const DataFacts& data, const core::EvaluationStats& 
 
 std::string baseline_rule(const Json& summary) {
   return cat("always predicting the ",
-             number(summary, "baseline_accuracy") ? "most frequent class" : "mean");
+             number(summary, "baseline_accuracy") ? "most frequent class" : "test set's mean");
 }
 
 double samples_of_class(const Json& entry) { return number(entry, "samples").value_or(0); }

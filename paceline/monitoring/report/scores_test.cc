@@ -42,7 +42,7 @@ TEST(ScoresTest, DescribeTheBestModelsFile) {
   EXPECT_EQ(summary["last_model_file"], "checkpoints/final.safetensors");
   const std::string brief = brief_text({.summary = summary}, "");
   EXPECT_THAT(brief, HasSubstr("at epoch 2.0 (200 samples); the run stopped early, after 400"));
-  EXPECT_THAT(brief, HasSubstr("loss 2.0000 (always predicting the mean)"));
+  EXPECT_THAT(brief, HasSubstr("loss 2.0000 (always predicting the test set's mean)"));
   EXPECT_THAT(brief, Not(HasSubstr("warning")));
 }
 

@@ -42,23 +42,3 @@ def accumulation() -> str:
         "Fabric": "load the samples of a step as one batch",
         "Trainer": "leave the accumulation to the Trainer",
     }[caller]
-
-
-def leave_servers() -> str:
-    """Says how a script that the servers refuse can still use all workers, even if its batches cannot be divided."""
-    how = shared_accumulation()
-    text = f"leave out {SERVER_OPTION}"
-    return f"{text}. If the batches are too small to divide, also accumulate gradients: {how}" if how else text
-
-
-def shared_accumulation() -> str | None:
-    """Says how a script accumulates gradients so that each worker can take some whole batches.
-
-    A script for Fabric cannot.
-    """
-    return {
-        "script": "give paceline.prepare() gradient_accumulation_steps=N and depends_on_iteration_count=False, "
-        "and step under `if paceline.should_step():`",
-        "Accelerate": f"{accumulation()}, and add --accept-difference counter",
-        "Trainer": "set gradient_accumulation_steps, or Lightning's accumulate_grad_batches",
-    }.get(caller)

@@ -154,7 +154,7 @@ class ServerOptimizer:
             raise InvalidArgument(
                 f"under {advice.SERVER_OPTION} only the servers may change the table "
                 f"{self._model.name_of(limited[0])}, but its max_norm rescales rows in each lookup",
-                f"leave out max_norm and normalize the result of the lookup, or {advice.leave_servers()}",
+                f"leave out max_norm and normalize the result of the lookup, or leave out {advice.SERVER_OPTION}",
             )
 
     @property
@@ -348,7 +348,7 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> GroupOptions:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
         raise InvalidArgument(
             f"under {advice.SERVER_OPTION} the servers apply SGD, Adam, AdamW, Adagrad and SparseAdam, and not {kind}",
-            advice.leave_servers(),
+            f"leave out {advice.SERVER_OPTION}",
         )
     # Where AdamW is a subclass of Adam, only this option tells them apart.
     if isinstance(optimizer, torch.optim.Adam) and "decoupled_weight_decay" in optimizer.defaults:

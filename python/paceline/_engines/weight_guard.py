@@ -148,7 +148,7 @@ def _refusal(name: str) -> InvalidArgument:
         f"the script has changed the parameter {name} by itself, "
         f"but under {advice.SERVER_OPTION} only the servers' optimizer may do that",
         "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, "
-        f"load weights before the first batch, and let step hooks only read them. Or {advice.leave_servers()}",
+        f"load weights before the first batch, and let step hooks only read them. Or leave out {advice.SERVER_OPTION}",
     )
 
 

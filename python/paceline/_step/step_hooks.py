@@ -65,7 +65,7 @@ class StepHooks(Watcher):
                 raise InvalidArgument(
                     f"the step hook {getattr(hook, '__name__', type(hook).__name__)} changes gradients, "
                     f"but under {advice.SERVER_OPTION} a worker has only those of its own samples",
-                    f"clip with torch.nn.utils.clip_grad_norm_, or {advice.leave_servers()}",
+                    f"clip with torch.nn.utils.clip_grad_norm_, or leave out {advice.SERVER_OPTION}",
                 )
         return args, kwargs
 
