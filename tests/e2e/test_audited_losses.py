@@ -45,6 +45,18 @@ def test_a_summed_loss_has_the_weights_of_one_machine(tmp_path, engine, counts, 
     assert summary["audits"]["passed"] in ({workers} if counts else {workers - 1, workers})
 
 
+@pytest.mark.full
+def test_a_summed_loss_over_a_list_resumes_with_the_weights_of_one_machine(tmp_path):
+    script = SCRIPT.format(counts=False, loss=f"0.1 * {SUM}").replace(
+        "paceline.prepare(model, optimizer, loader,", "*_, loader = paceline.prepare(model, optimizer, list(loader),"
+    )
+    (tmp_path / "train.py").write_text(script)
+    stopped = run_script("train.py", options=["-n", 2, "--sync", "bsp", "--max-steps", 5], cwd=tmp_path)
+    assert stopped.returncode == 0, stopped.stderr
+    *_, weights = run(tmp_path, script, "--resume", "latest", "--max-steps", 40, engine=())
+    assert error_of(weights, tmp_path) < 1e-4
+
+
 def test_a_contrastive_loss_is_refused_before_the_first_step(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT.format(counts=True, loss=CONTRASTIVE))
     done = run_script("train.py", options=["-n", 2, "--sync", "dssp"], cwd=tmp_path)

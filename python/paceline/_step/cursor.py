@@ -182,6 +182,8 @@ class Cursor:
         """Waits for the next assignment. Returns None at the end of the epoch."""
         if awaited := self.awaited:
             self.awaited = None
+            if isinstance(awaited, Assignment):  # `attach` may have reset the rule since.
+                self._apply_rule(awaited.rule)
             return awaited
         if self.is_in_epoch and self.audits.has_window:
             return Pending.AUDIT
