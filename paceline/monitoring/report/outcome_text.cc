@@ -5,6 +5,7 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/core/machine.h"
 #include "paceline/core/verdict.h"
 #include "paceline/monitoring/report/estimate.h"
 #include "paceline/monitoring/report/figures.h"
