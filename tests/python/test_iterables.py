@@ -138,6 +138,22 @@ def test_the_workers_have_the_weights_of_the_script_alone(name, accumulation, is
     assert not [finding for finding in run.findings if finding[0] in (Effect.DIFFERENCE, Effect.UNCHECKED)]
 
 
+@pytest.mark.parametrize("uses_stand_in", [True, False])
+def test_a_list_that_the_script_shuffles_is_refused(uses_stand_in):
+    def script(session):
+        torch.manual_seed(0)
+        original = list(finite())[:8]
+        model, optimizer, batches = prepare(session, original)
+        for epoch in range(2):
+            random.Random(epoch).shuffle(batches if uses_stand_in else original)
+            for batch in batches:
+                model(batch["inputs"]).mean().backward()
+                optimizer.step()
+
+    with pytest.raises(paceline.InvalidArgument, match="changes its list of batches"):
+        FakeRun(lambda step: [8]).train(script, 1)
+
+
 def test_a_late_worker_reads_up_to_its_step_and_next_works_as_often_as_alone():
     def script(session):
         torch.manual_seed(0)

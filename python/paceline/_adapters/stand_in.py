@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Generator, Iterator
 
-from paceline._data.iterables import BatchIterator
+from paceline._data.iterables import BatchIterator, changed_list, source_of
 from paceline._data.sources import Source
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
@@ -17,6 +17,8 @@ class StandInWatch:
     def __init__(self, session: Session, source: Source) -> None:
         self._session = session
         self._has_trained = False
+        self._source = source_of(source.iterable)
+        self._first_batches: list[int] | None = None  # Identities of a list's batches in the first loop.
         self._hooks = session.cleanup.enter_context(contextlib.ExitStack())
         for optimizer in session.components.optimizers:
             self._hooks.enter_context(optimizer.register_step_pre_hook(_refuse_early_step))
@@ -26,6 +28,7 @@ class StandInWatch:
     def follow(self, batches: Generator[object, None, None]) -> Iterator[object]:
         """A loop that reads ahead takes its second batch before its first backward pass."""
         self._hooks.close()
+        self._check_list()
         with contextlib.closing(batches):
             for batch in batches:
                 yield batch
@@ -34,9 +37,17 @@ class StandInWatch:
                     raise InvalidArgument(
                         "the script takes a second batch before it has trained the first one, "
                         "but a worker learns its rows only for the batch that it trains next",
-                        "take the next batch after backward(). Read ahead or skip batches inside the generator, "
-                        "and evaluate on another one",
+                        "take each batch just before its forward pass. Read ahead or skip batches inside the "
+                        "generator, because the loop sees only its share of each, and evaluate on another one",
                     )
+
+    def _check_list(self) -> None:
+        if not isinstance(self._source, list):
+            return
+        batches = list(map(id, self._source))
+        self._first_batches = self._first_batches or batches
+        if batches != self._first_batches:
+            raise changed_list()
 
     def _missed_batches(self, iterator: BatchIterator) -> Iterator[object]:
         """Yields dummies until `next` has worked as often as alone.

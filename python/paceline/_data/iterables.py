@@ -37,6 +37,9 @@ class Batches:
     def __getitem__(self, key: object) -> object:
         return self._source[key]
 
+    def __setitem__(self, key: object, batch: object) -> None:
+        raise changed_list()
+
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_source"), name)
 
@@ -95,6 +98,14 @@ class BatchIterator:
         batch = next(self._loop, _END)
         vars(self)["count"] += batch is not _END
         return batch
+
+
+def changed_list() -> InvalidArgument:
+    """Outside a source, each worker draws its own random numbers."""
+    return InvalidArgument(
+        "the script changes its list of batches after paceline.prepare(), and each worker may change it differently",
+        "give prepare() an object whose __iter__ does that, as in `return iter(random.sample(batches, len(batches)))`",
+    )
 
 
 def source_of(batches: Batches) -> Any:
