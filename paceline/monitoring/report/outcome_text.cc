@@ -100,6 +100,7 @@ std::string shares_text(const core::RunStats& stats) {
   if (active_workers(stats) < 2 || stats.workers.size() > kMaxShares) return {};
   const double all = computed_samples(stats);
   std::vector<std::string> shares;
+  shares.reserve(stats.workers.size());
   for (const core::WorkerStats& worker : stats.workers)
     shares.push_back(cat(fixed(100 * static_cast<double>(worker.applied.samples) / all, 0), "%"));
   return join(shares, " ");
