@@ -1,9 +1,11 @@
 """Workers that save to one path, in every order of their operations."""
 
 import errno
+import functools
 import io
 import itertools
 import json
+import multiprocessing
 import os
 import pathlib
 import shutil
@@ -193,6 +195,51 @@ def test_workers_that_open_one_file_leave_the_main_workers_content(tmp_path, mac
             for turn in range(6):
                 next(first if turn in turns else second)
             assert path.read_bytes() == b"header" + alone.getvalue() + b"end", turns
+
+
+def test_a_file_that_is_open_for_a_save_stays_whole_until_the_new_one_is(tmp_path):
+    (main, _), path = start(tmp_path), tmp_path / "model"
+    torch.save("old", path)
+    os.link(path, inode_of_a_reader := tmp_path / "link")
+    with main.open(open, path, "wb") as file:
+        assert torch.load(path) == "old"
+        main.save(torch.save, "new", file)
+    assert [torch.load(inode_of_a_reader), torch.load(path)] == ["old", "new"]
+
+
+def test_a_resumed_script_that_opens_its_best_model_keeps_the_older_one(tmp_path):
+    torch.save("best", path := tmp_path / "model")
+    main, _ = start(tmp_path, is_resumed=True)
+    with main.open(open, path, "wb") as file:
+        main.save(torch.save, "worse", file)
+    assert [torch.load(path), torch.load(tmp_path / "model.old1")] == ["worse", "best"]
+
+
+def write_in_a_fork(file):
+    process = multiprocessing.Process(target=lambda: (file.write(b"new"), file.flush()))
+    process.start()
+    process.join()
+
+
+@pytest.mark.parametrize("buffering", [-1, 0, 1 << 20])
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda file: None,
+        lambda file: file.write(b"new"),
+        lambda file: (file.seek(0, os.SEEK_END), file.write(b"new")),
+        lambda file: (file.seek(2), file.write(b"new")),
+        lambda file: file.truncate(5),
+        lambda file: os.pwrite(file.fileno(), b"new", 1),
+        write_in_a_fork,
+    ],
+)
+def test_any_other_use_of_an_open_file_gives_the_bytes_of_plain_python(tmp_path, use, buffering):
+    for name, opener in {"plain": open, "shared": functools.partial(start(tmp_path)[0].open, open)}.items():
+        write("the old content", tmp_path / name)
+        with opener(tmp_path / name, "wb", buffering) as file:
+            use(file)
+    assert (tmp_path / "shared").read_bytes() == (tmp_path / "plain").read_bytes()
 
 
 def test_an_open_file_keeps_all_that_the_script_writes_into_it(tmp_path):

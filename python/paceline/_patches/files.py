@@ -22,13 +22,14 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import torch
 
 from paceline import _patches
 from paceline._base import saved_files, saved_folders, saving
 from paceline._base.environment import Settings
-from paceline._patches import claims, old_files
+from paceline._patches import claims, late_truncation, old_files
 from paceline.errors import Refused
 
 _Function = Callable[..., object]
@@ -104,11 +105,17 @@ class SharedFiles:
         if sys.version_info < (3, 11):  # Its pathlib has a reference of its own to `io.open`.
             _patches.OPEN.replace(pathlib.Path, "open", lambda *args, **kwargs: builtins.open(*args, **kwargs))
 
-    def open(self, original: _Function, file: object, mode: str = "r", *args: object, **kwargs: object) -> object:
-        """A script may open a file for `torch.save`. That must not empty the main worker's file."""
-        if mode == "wb" and not kwargs.get("opener") and name_of(file):
-            kwargs["opener"] = self._open_unless_foreign
-        return original(file, mode, *args, **kwargs)
+    def open(
+        self, original: _Function, file: Any, mode: str = "r", buffering: int = -1, *args: object, **kwargs: object
+    ) -> object:
+        """A script may open a file for `torch.save`. That must not empty the file that other workers read."""
+        if mode != "wb" or any(args) or any(kwargs.values()) or not name_of(file):
+            return original(file, mode, buffering, *args, **kwargs)
+        raw = late_truncation.LateTruncation(os.fspath(file), mode, opener=self._open_unless_foreign)
+        if buffering == 0:
+            raw.truncate_now()
+            return raw
+        return io.BufferedWriter(raw, max(buffering, io.DEFAULT_BUFFER_SIZE))
 
     def _open_unless_foreign(self, path: str, flags: int) -> int:
         """Needs no lock: if the main worker saves after the check, the descriptor belongs to the replaced file."""
@@ -116,7 +123,6 @@ class SharedFiles:
         name = os.path.realpath(os.fsdecode(path))
         if self._is_foreign(name) and saving.has_content(name):
             _detach(descriptor)
-        os.ftruncate(descriptor, 0)
         return descriptor
 
     def save(self, original: _Function, obj: object, f: object, *args: object, **kwargs: object) -> None:
@@ -195,6 +201,7 @@ class SharedFiles:
 
     def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
         """Other workers may have opened the same file. So the descriptor moves to a new file, which replaces it."""
+        is_intact = late_truncation.cancel(file)
         descriptor = file.fileno()
         size = os.lseek(descriptor, 0, os.SEEK_CUR)
         if saving.is_draft(os.readlink(f"/proc/self/fd/{descriptor}")):  # `replay` holds this file back.
@@ -212,7 +219,8 @@ class SharedFiles:
             write()
             file.flush()
 
-        self._old.warn_of_loss(name)
+        if not is_intact:
+            self._old.warn_of_loss(name)
         _detach(descriptor)
         self._write(name, name, write_to)
 

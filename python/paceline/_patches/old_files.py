@@ -53,7 +53,7 @@ class OldFiles:
         )
 
     def warn_of_loss(self, name: str) -> None:
-        """The script has emptied this file by opening it."""
+        """The script has emptied this file by writing to it."""
         if self._is_at_risk(name):
             self._warn(
                 f"the script has opened {name} itself, so the run cannot keep an older file there. "
