@@ -126,6 +126,8 @@ def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browse
     print(f"the alert appeared {time.monotonic() - killed:.1f} s after the worker was killed")
     assert HOSTILE in alert.inner_text() and alert.locator(".fix").inner_text()
     page.locator("#machines tr.absent").wait_for()
+    page.set_viewport_size({"width": 340, "height": 800})
+    assert alert.evaluate("banner => banner.scrollWidth <= banner.clientWidth"), "a long host name wraps"
     assert errors == []
 
     page.on("dialog", lambda dialog: dialog.accept())
