@@ -149,6 +149,16 @@ def test_tidy_reports_each_kind_of_new_file_and_no_old_file(repository):
 
 
 @pytest.mark.full
+def test_tidy_finds_one_fault_among_neighbours_and_allows_them_the_same_names(repository):
+    for name in ("first", "second"):
+        repository.write(f"paceline/module/{name}.cc", "inline int same_name() { return 1; }\n")
+    assert repository.findings("tools/tidy") == set()
+
+    repository.write("paceline/module/second.cc", bugprone("mean"))
+    assert repository.findings("tools/tidy") == {("paceline/module/second.cc", "bugprone-integer-division")}
+
+
+@pytest.mark.full
 def test_mypy_reports_new_sources_but_no_tests_and_no_old_files(repository):
     repository.write("bench/speed/caller.py", "import old\n\nprint(old.double(1))\n")
     repository.write("tests/test_new.py", UNTYPED)
