@@ -10,7 +10,8 @@ set_target_properties(stand_in_nvrtc PROPERTIES OUTPUT_NAME nvrtc SOVERSION 13)
 target_link_libraries(stand_in_nvrtc PRIVATE stand_in_driver)
 
 add_executable(cuda_stand_in device.cc)
-target_compile_options(cuda_stand_in PRIVATE -O1 -ffp-contract=off)
+# A fortified longjmp refuses to change the stack.
+target_compile_options(cuda_stand_in PRIVATE -O1 -ffp-contract=off -U_FORTIFY_SOURCE)
 
 foreach(target stand_in_driver stand_in_nvrtc cuda_stand_in)
   target_include_directories(${target} PRIVATE ${PROJECT_SOURCE_DIR})

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cmath>
+#include <csetjmp>
 #include <cstring>
 #include <functional>
 #include <utility>
@@ -41,18 +42,11 @@ class ThreadBlock {
 
   void run(const std::function<void()>& body) {
     body_ = &body;
-    for (Fiber& fiber : fibers_) {
-      getcontext(&fiber.context);
-      fiber.context.uc_stack = {.ss_sp = fiber.stack.data(), .ss_size = fiber.stack.size()};
-      fiber.context.uc_link = &scheduler_;
-      makecontext(
-          &fiber.context, [] { (*instance().body_)(); }, 0);
-      fiber.is_ready = true;
-    }
+    for (Fiber& fiber : fibers_) fiber.is_ready = true;
     while (std::ranges::any_of(fibers_, &Fiber::is_ready)) {
       for (threadIdx.x = 0; threadIdx.x < kThreads; ++threadIdx.x) {
         Fiber& fiber = fibers_.at(threadIdx.x);
-        if (std::exchange(fiber.is_ready, false)) swapcontext(&scheduler_, &fiber.context);
+        if (std::exchange(fiber.is_ready, false)) switch_to(fiber.place, scheduler_);
       }
     }
   }
@@ -64,18 +58,47 @@ class ThreadBlock {
       arrived = 0;
       for (unsigned thread = 0; thread < threads; ++thread) fibers_.at(thread).is_ready = true;
     }
-    swapcontext(&fibers_.at(threadIdx.x).context, &scheduler_);
+    yield();
   }
 
  private:
   struct Fiber {
-    ucontext_t context{};
+    std::jmp_buf place{};
     std::vector<char> stack = std::vector<char>(std::size_t{128} << 10U);
     bool is_ready = false;
   };
 
+  ThreadBlock() {
+    for (threadIdx.x = 0; threadIdx.x < kThreads; ++threadIdx.x) start(fibers_.at(threadIdx.x));
+  }
+
+  // The fiber runs up to its first yield.
+  void start(Fiber& fiber) {
+    static ThreadBlock* starting = this;  // instance() has not returned yet.
+    ucontext_t context{};
+    getcontext(&context);
+    context.uc_stack = {.ss_sp = fiber.stack.data(), .ss_size = fiber.stack.size()};
+    makecontext(
+        &context, [] { starting->serve(); }, 0);
+    if (_setjmp(scheduler_) == 0) setcontext(&context);
+  }
+
+  [[noreturn]] void serve() {
+    while (true) {
+      yield();
+      (*body_)();
+    }
+  }
+
+  void yield() { switch_to(scheduler_, fibers_.at(threadIdx.x).place); }
+
+  // Unlike swapcontext(), this makes no system call.
+  static void switch_to(std::jmp_buf next, std::jmp_buf own) {
+    if (_setjmp(own) == 0) _longjmp(next, 1);
+  }
+
   std::array<Fiber, kThreads> fibers_;
-  ucontext_t scheduler_{};
+  std::jmp_buf scheduler_{};
   const std::function<void()>* body_ = nullptr;
   unsigned in_warp_barrier_ = 0;
   unsigned in_block_barrier_ = 0;
