@@ -86,6 +86,7 @@ void Driver::sum_up(core::RunStats stats) {
   result_.stats = std::move(stats);
   result_.ended = world_.now();
   result_.link_breaks = network_.breaks();
+  result_.lost_messages = network_.lost();
 }
 
 // ---- processes ----

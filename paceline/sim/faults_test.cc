@@ -364,6 +364,7 @@ TEST_P(LostMessage, IsMadeGood) {
       }
       ASSERT_FALSE(result.stats.evaluations.empty());
       EXPECT_EQ(result.stats.evaluations.back().version, result.stats.version);
+      if (result.lost_messages == 0) break;  // The run has no further message of this type.
     }
   }
 }

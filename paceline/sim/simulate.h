@@ -52,6 +52,7 @@ struct SimResult {
   std::vector<double> server_busy_share;  // Share of the run for which each server was busy.
 
   std::uint64_t link_breaks = 0;
+  std::uint64_t lost_messages = 0;
   std::uint64_t torn_checkpoints = 0;
   std::uint64_t regroupings = 0;     // Changes of the groups while a checked run trains.
   std::uint64_t passes_ahead = 0;    // Those of a checked run that began before their release.
