@@ -25,7 +25,7 @@ jobs:
           sudo git config --system safe.directory "$PWD"
           sudo --preserve-env=CI,PIP_EXTRA_INDEX_URL env PATH="$PATH" COLD=1 make test-full
       - run: sudo python3 tools/check_purity.py build/release
-      - run: sudo .ci/run seeds
+      - run: sudo env SEEDS_SCALE=2 .ci/run seeds
 
   asan:  # All modules, and not only those of .ci/run.
     runs-on: ubuntu-24.04

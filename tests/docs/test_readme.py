@@ -60,9 +60,13 @@ def clone(tmp_path):
 
 
 def in_new_shell(commands, clone):
-    """The shell has nothing of the tests' environment, such as their .venv."""
+    """The shell has nothing of the tests' environment, such as their .venv.
+
+    Only the limit of one thread stays, because idle threads spin, and other tests need the cores.
+    """
     folders = [folder for folder in os.get_exec_path() if not pathlib.Path(folder).is_relative_to(ROOT)]
-    return ["env", "-i", "-C", clone, f"PATH={':'.join(folders)}", f"HOME={clone}", "bash", "-ec", commands]
+    variables = [f"PATH={':'.join(folders)}", f"HOME={clone}", "OMP_NUM_THREADS=1"]
+    return ["env", "-i", "-C", clone, *variables, "bash", "-ec", commands]
 
 
 def run(commands, clone):

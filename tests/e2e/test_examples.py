@@ -48,6 +48,7 @@ def test_the_example_with_private_data_learns_the_classes_of_both_sites(tmp_path
     assert "test accuracy 8" in done.stdout
 
 
+@pytest.mark.nightly
 def test_a_script_goes_on_from_its_own_checkpoint(tmp_path):
     run(tmp_path, "fashion_mnist.py", "--epochs", "1", options=[])
     done = run(
