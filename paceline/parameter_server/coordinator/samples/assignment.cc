@@ -12,6 +12,7 @@
 
 #include "paceline/base/json.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/parameter_server/coordinator/samples/leases.h"
 #include "paceline/parameter_server/coordinator/samples/part_planner.h"
 
 namespace paceline::parameter_server {
@@ -348,8 +349,8 @@ bool has_position(const std::string& start) {
 // then wait here, and the next superstep computes the missing parts from the same parameters.
 class OneBatchAtATime final : public EqualParts {
  public:
-  OneBatchAtATime(const Roster& roster, Ledger& ledger, const MainLoop& main)
-      : EqualParts(roster, ledger), main_(main) {}
+  OneBatchAtATime(const Roster& roster, Ledger& ledger, const Leases& leases, const MainLoop& main)
+      : EqualParts(roster, ledger), leases_(leases), main_(main) {}
 
   bool is_supplied(const LeasedSamples& samples, std::uint64_t) const override {
     return samples.size() > 0;
@@ -363,9 +364,11 @@ class OneBatchAtATime final : public EqualParts {
     const bool has_begun = free.begin / step_size() < main_.next_batch();
     if (worker == main_.worker()) return !has_begun || main_.may_repeat(free);
     if (main_.is_awaited()) return false;
+    if (has_begun || leases_[main_.worker()].samples.size() > 0) return true;
+    const bool is_first = free.begin % step_size() == 0;
+    if (!roster_.is_ready(main_.worker())) return !is_first;
     // Workers get their parts by rank, so a successor of worker 0 may come after this worker.
-    const bool may_lead = worker < main_.worker() && roster_.is_ready(main_.worker());
-    return has_begun || free.begin % step_size() > 0 || may_lead;
+    return !is_last_part(free) && (!is_first || worker < main_.worker());
   }
 
   std::vector<Batch> stranded() const override {
@@ -398,8 +401,15 @@ class OneBatchAtATime final : public EqualParts {
     return static_cast<std::uint64_t>(std::ranges::count_if(roster_.ready_workers(), is_present));
   }
 
+  // A small batch has fewer parts than the run has workers.
+  bool is_last_part(const Batch& free) const {
+    const std::uint64_t size = roster_.split().part_size(free.begin, free.count, parts());
+    return size == free.count || free.begin + size == batch_end();
+  }
+
   std::uint64_t batch_end() const { return (ledger_.first_open() / step_size() + 1) * step_size(); }
 
+  const Leases& leases_;
   const MainLoop& main_;
   std::vector<PendingPush> held_;
 };
@@ -534,7 +544,7 @@ std::unique_ptr<Assignment> make_assignment(const AssignmentParts& parts,
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
   if (strategy.policy().applies_whole_supersteps())
-    return std::make_unique<OneBatchAtATime>(roster, ledger, main);
+    return std::make_unique<OneBatchAtATime>(roster, ledger, leases, main);
   return std::make_unique<PartsOnDemand>(roster, stats, ledger);
 }
 
