@@ -105,7 +105,7 @@ def test_a_table_needs_only_the_programs_of_the_demo(clone):
     assert output.count("\n") > (ROOT / "examples/spirals.csv").read_text().count("\n")
 
 
-@pytest.mark.full
+@pytest.mark.nightly
 def test_a_script_runs_with_and_without_paceline_after_make_install(clone):
     copy_binaries("install", clone)
     run(INSTALL + SCRIPT_COMMANDS, clone)

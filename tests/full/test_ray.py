@@ -105,6 +105,7 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     )
 
 
+@pytest.mark.nightly
 def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
     project = tmp_path / "project"
     floors = "--set=cluster.step_floor_ms=[1, 2, 3]"

@@ -599,6 +599,7 @@ trainer.state.save_to_json("../state.json")
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("hosts", [4], indirect=True)
 def test_a_frozen_host_a_killed_host_and_a_lost_leader_leave_the_weights_of_one_trainer(hosts, tmp_path):
     from conftest import FORCE_SHARING

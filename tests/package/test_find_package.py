@@ -46,6 +46,7 @@ def check_example(project, build, *options):
     assert run(build / "policy_and_code") == "".join(re.findall(r"```text\n(.*?)```", PAGE, re.S))
 
 
+@pytest.mark.nightly
 def test_a_project_of_its_own_trains_its_own_model(tmp_path):
     prefix = tmp_path / "prefix"
     run("cmake", "--install", BUILD, "--prefix", prefix)
