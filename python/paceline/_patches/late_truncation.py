@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class LateTruncation(io.FileIO):
-    """Needs an opener that leaves out `O_TRUNC`."""
+    """A file that loses its old content at its first use. Its opener must leave out `O_TRUNC`."""
 
     is_due = True
 

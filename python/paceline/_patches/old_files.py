@@ -56,7 +56,7 @@ class OldFiles:
         """The script has emptied this file by writing to it."""
         if self._is_at_risk(name):
             self._warn(
-                f"the script has opened {name} itself, so the run cannot keep an older file there. "
+                f"the script has written to {name} before torch.save, so the run cannot keep an older file there. "
                 "Give torch.save the path"
             )
 
