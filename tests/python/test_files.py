@@ -199,7 +199,7 @@ def test_workers_that_open_one_file_leave_the_main_workers_content(tmp_path, mac
 
 def test_a_file_that_is_open_for_a_save_stays_whole_until_the_new_one_is(tmp_path):
     (main, _), path = start(tmp_path), tmp_path / "model"
-    torch.save("old", path)
+    main.save(torch.save, "old", path)
     os.link(path, inode_of_a_reader := tmp_path / "link")
     with main.open(open, path, "wb") as file:
         assert torch.load(path) == "old"
@@ -213,6 +213,20 @@ def test_a_resumed_script_that_opens_its_best_model_keeps_the_older_one(tmp_path
     with main.open(open, path, "wb") as file:
         main.save(torch.save, "worse", file)
     assert [torch.load(path), torch.load(tmp_path / "model.old1")] == ["worse", "best"]
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+@pytest.mark.parametrize("text", ["old", "new", "a longer text"])
+def test_a_write_by_name_survives_the_close_of_an_open_file(tmp_path, is_saved, text):
+    (main, _), path = start(tmp_path), tmp_path / "model"
+    main.save(write, "old", path) if is_saved else write("old", path)
+    with main.open(open, path, "wb"):
+        assert path.read_text() == ("old" if is_saved else "")
+        write(text, path)
+    assert path.read_text() == text
+    with main.open(open, path, "wb") as file:
+        main.save(torch.save, text, file.name)
+    assert torch.load(path) == text
 
 
 def write_in_a_fork(file):
@@ -235,8 +249,9 @@ def write_in_a_fork(file):
     ],
 )
 def test_any_other_use_of_an_open_file_gives_the_bytes_of_plain_python(tmp_path, use, buffering):
-    for name, opener in {"plain": open, "shared": functools.partial(start(tmp_path)[0].open, open)}.items():
-        write("the old content", tmp_path / name)
+    main, _ = start(tmp_path)
+    for name, opener in {"plain": open, "shared": functools.partial(main.open, open)}.items():
+        main.save(write, "the old content", tmp_path / name)
         with opener(tmp_path / name, "wb", buffering) as file:
             use(file)
     assert (tmp_path / "shared").read_bytes() == (tmp_path / "plain").read_bytes()

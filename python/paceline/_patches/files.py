@@ -112,10 +112,16 @@ class SharedFiles:
         if mode != "wb" or any(args) or any(kwargs.values()) or not name_of(file):
             return original(file, mode, buffering, *args, **kwargs)
         raw = late_truncation.LateTruncation(os.fspath(file), mode, opener=self._open_unless_foreign)
-        if buffering == 0:
+        name = os.path.realpath(file)
+        is_own = self._is_own(name)
+        is_saved = name in self._known or self._marker(name).exists() or self._settings.is_resumed
+        if buffering and is_saved and os.stat(name).st_uid == os.geteuid():  # Only the owner may set a file's time.
+            raw.delay()
+        else:
             raw.truncate_now()
-            return raw
-        return io.BufferedWriter(raw, max(buffering, io.DEFAULT_BUFFER_SIZE))
+        if is_own:
+            self._known[name] = saving.identity(name)
+        return io.BufferedWriter(raw, max(buffering, io.DEFAULT_BUFFER_SIZE)) if buffering else raw
 
     def _open_unless_foreign(self, path: str, flags: int) -> int:
         """Needs no lock: if the main worker saves after the check, the descriptor belongs to the replaced file."""
