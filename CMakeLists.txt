@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.25)
-project(Paceline VERSION 0.2.0 LANGUAGES NONE)
+project(Paceline VERSION 0.3.0 LANGUAGES NONE)
 
 # A missing compiler is no error yet, because paceline_dependencies.cmake reports it with the missing libraries.
 if(NOT DEFINED CMAKE_CXX_COMPILER)

@@ -59,7 +59,7 @@ from paceline.errors import (
     Unavailable,
 )
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 # `lightning`, `ray` and `TrainerCallback` are public too. They are left out, so that `import *` and `help()` need none
 # of their frameworks.
