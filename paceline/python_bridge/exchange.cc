@@ -221,6 +221,20 @@ Payload Exchange::take_first_state() {
   return std::exchange(news_.first_state, nullptr);
 }
 
+Exchange::Answer Exchange::await_first_state() {
+  const MutexLock lock(mutex_);
+  while (!news_.knows_first_state) {
+    if (const auto answer = urgent()) return *answer;
+    if (changed_.wait_for(mutex_, kMaxWait) == std::cv_status::timeout) return Answer::Wait;
+  }
+  return Answer::Return;
+}
+
+Payload Exchange::take_variables() {
+  const MutexLock lock(mutex_);
+  return std::exchange(news_.variables, nullptr);
+}
+
 Exchange::Answer Exchange::await_optimizer(core::Checkpoint& state) {
   const MutexLock lock(mutex_);
   if (!news_.optimizer && !over_) changed_.wait_for(mutex_, kMaxWait);
@@ -278,8 +292,11 @@ void Exchange::heard(const protocol::Message& message) {
 }
 
 void Exchange::take(parameter_server::ForScript news) {
-  if (!news.is_state_wanted && !news.first_state && !news.optimizer) return;
+  if (!news.is_state_wanted && !news.knows_first_state && !news.optimizer && !news.variables)
+    return;
   const MutexLock lock(mutex_);
+  if (news.knows_first_state) news_.knows_first_state = true;
+  if (news.variables) news_.variables = std::move(news.variables);
   if (news.is_state_wanted) news_.is_state_wanted = true;
   if (news.first_state) news_.first_state = std::move(news.first_state);
   if (news.optimizer) news_.optimizer = std::move(news.optimizer);

@@ -88,6 +88,10 @@ class Exchange final : public parameter_server::Trainer {
   std::string start() PACELINE_EXCLUDES(mutex_);
   // Returns the state of an earlier main script once, or null. It is there before the first batch.
   Payload take_first_state() PACELINE_EXCLUDES(mutex_);
+  // Waits a moment until that state has arrived, or the run has none. Returns Return then.
+  Answer await_first_state() PACELINE_EXCLUDES(mutex_);
+  // Returns the newest variables of the main script's loop once, or null.
+  Payload take_variables() PACELINE_EXCLUDES(mutex_);
   // Waits a moment for the answer to FetchOptimizer. Returns Return with that answer, Wait or Over.
   Answer await_optimizer(core::Checkpoint& state) PACELINE_EXCLUDES(mutex_);
   // Waits a moment for the main script's rates of `step` or a later one. Returns Return with them,

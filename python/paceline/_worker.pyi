@@ -163,6 +163,9 @@ class SavedWeights:
     def read(self, name: str, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool:
         """Returns False if no tensor has this name and this size."""
 
+    def script_state(self) -> StateBuffer | None:
+        """Returns the script's snapshot, if the checkpoint has one."""
+
 def sparse_merge(runs: Sequence[tuple[Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], int]], base: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], terms: Sequence[tuple[Annotated[NDArray, dict(order='C', device='cpu')], float, float]], depth: int, groups: int, out: Annotated[NDArray, dict(order='C', device='cpu')] | None, threads: int) -> None:
     """
     Runs a `sparse::Merge`. The tuples have the fields of `sparse::Run` and `sparse::Term`.
@@ -646,6 +649,16 @@ class PolicyWorker:
     def first_state(self) -> StateBuffer | None:
         """
         Returns the state that the script must load before its first batch, if any.
+        """
+
+    def await_first_state(self) -> Answer:
+        """Returns `RETURN` once `first_state` has the run's answer."""
+
+    def share_variables(self, variables: StateBuffer) -> None: ...
+
+    def take_variables(self) -> StateBuffer | None:
+        """
+        Returns what the main script has last given to `share_variables`, if that is new.
         """
 
     def fetch_optimizer(self) -> None: ...

@@ -1,4 +1,4 @@
-// Lets a resumed script read its weights before it joins the run.
+// Lets a resumed script read its weights and its variables before it joins the run.
 
 #include <algorithm>
 #include <filesystem>
@@ -42,7 +42,11 @@ void bind_checkpoint(nb::module_& module) {
       .def_static("find", &find_weights, "run"_a, kNoGil,
                   "Returns the run's newest weights on this disk, or None.")
       .def("read", &read_tensor, "name"_a, "out"_a, kNoGil,
-           "Returns False if no tensor has this name and this size.");
+           "Returns False if no tensor has this name and this size.")
+      .def(
+          "script_state",
+          [](const SavedWeights& saved) { return buffer_of(saved.checkpoint->optimizer); },
+          "Returns the script's snapshot, if the checkpoint has one.");
 }
 
 }  // namespace paceline::python

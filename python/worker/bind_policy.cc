@@ -229,6 +229,23 @@ void bind_reports(PolicyClass& type) {
           [](PolicyWorker& self) { return buffer_of(self.exchange().take_first_state()); }, kNoGil,
           "Returns the state that the script must load before its first batch, if any.")
       .def(
+          "await_first_state",
+          [](PolicyWorker& self) {
+            const runtime::Watchdog::Scope waiting(runtime::Watchdog::Kind::Waiting);
+            return self.exchange().await_first_state();
+          },
+          kNoGil, "Returns `RETURN` once `first_state` has the run's answer.")
+      .def(
+          "share_variables",
+          [](PolicyWorker& self, const StateBuffer& variables) {
+            self.tell({protocol::Decisions{}, variables.payload});
+          },
+          "variables"_a, kNoGil)
+      .def(
+          "take_variables",
+          [](PolicyWorker& self) { return buffer_of(self.exchange().take_variables()); }, kNoGil,
+          "Returns what the main script has last given to `share_variables`, if that is new.")
+      .def(
           "fetch_optimizer", [](PolicyWorker& self) { self.tell({protocol::FetchOptimizer{}}); },
           kNoGil)
       .def(

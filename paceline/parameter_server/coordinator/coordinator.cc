@@ -674,6 +674,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
+  relay_.greet(worker);
   if (!is_current(worker, ready.incarnation) || roster_.is_ready(worker)) return;
   if (training_ && training_->quarantine().holds_back(worker)) {
     held_back_[worker] = ready.incarnation;
@@ -721,6 +722,11 @@ void Coordinator::from_worker(WorkerId worker, const protocol::LearningRates& ra
 
 void Coordinator::from_worker(WorkerId worker, const protocol::TrainingResult& result) {
   relay_.take(worker, result);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::Decisions& head,
+                              const Payload& variables) {
+  relay_.take(worker, head, variables);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::StepFacts& facts) {

@@ -88,6 +88,7 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
   void from_worker(WorkerId worker, const protocol::LearningRates& rates);
   void from_worker(WorkerId worker, const protocol::TrainingResult& result);
+  void from_worker(WorkerId worker, const protocol::Decisions& head, const Payload& variables);
   void from_worker(WorkerId worker, const protocol::StepFacts& facts);
   void from_worker(WorkerId worker, const protocol::Audited& audited);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);

@@ -22,9 +22,21 @@ void MainScriptRelay::take(WorkerId worker, const protocol::TrainingResult& resu
     out_.send(worker_node(worker), result);
 }
 
-void MainScriptRelay::send_to_others(WorkerId main, const protocol::Message& message) {
+void MainScriptRelay::take(WorkerId worker, const protocol::Decisions& decisions,
+                           const Payload& variables) {
+  if (worker != roster_.machines().main()) return;
+  variables_ = variables;
+  send_to_others(worker, decisions, variables);
+}
+
+void MainScriptRelay::greet(WorkerId worker) {
+  if (variables_) out_.send(worker_node(worker), protocol::Decisions{}, variables_);
+}
+
+void MainScriptRelay::send_to_others(WorkerId main, const protocol::Message& message,
+                                     const Payload& payload) {
   for (const WorkerId other : roster_.members()) {
-    if (other != main) out_.send(worker_node(other), message);
+    if (other != main) out_.send(worker_node(other), message, payload);
   }
 }
 

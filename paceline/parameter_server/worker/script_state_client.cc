@@ -19,8 +19,8 @@ void ScriptStateClient::rejoin() {
 
 void ScriptStateClient::take(const protocol::Welcome& welcome) {
   if (first_ != First::Unknown) return;
-  first_ = welcome.has_script_state ? First::Asked : First::Settled;
-  if (first_ == First::Settled) return;
+  if (!welcome.has_script_state) return settle();
+  first_ = First::Asked;
   first_request_ = ++last_number_;
   out_.send(kCoordinator, protocol::FetchScriptState{first_request_});
 }
@@ -30,7 +30,7 @@ void ScriptStateClient::take(const protocol::ScriptState& state) {
   if (state.bytes > 0 && state.bytes <= max_bytes_) {
     receiver_.emplace(kCoordinator, state.number, state.bytes, pool_);
   } else {
-    first_ = First::Settled;
+    settle();
   }
 }
 
@@ -38,7 +38,12 @@ void ScriptStateClient::take(const protocol::Chunk& chunk, const Payload& payloa
   if (!receiver_ || !receiver_->take(chunk, payload, out_) || !receiver_->is_done()) return;
   news_.first_state = receiver_->payload();
   receiver_.reset();
+  settle();
+}
+
+void ScriptStateClient::settle() {
   first_ = First::Settled;
+  news_.knows_first_state = true;
 }
 
 // ---- the script's own state ----

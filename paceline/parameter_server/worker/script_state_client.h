@@ -18,6 +18,8 @@ struct ForScript {
   Payload first_state;           // The state to load before the first step, or null.
   // The answer to FetchOptimizer. It has only shards and scalars.
   std::optional<core::Checkpoint> optimizer = {};
+  bool knows_first_state = false;  // It has arrived, or the run has none.
+  Payload variables = {};          // The variables of the main script's loop, or null.
 };
 
 // Exchanges the script's state with the coordinator (coordinator/script_states.h), and fetches the
@@ -40,6 +42,7 @@ class ScriptStateClient {
   void take(const protocol::ScriptState& state);
   void take(const protocol::Chunk& chunk, const Payload& payload);
   void ask_script() { news_.is_state_wanted = true; }
+  void take_variables(const Payload& variables) { news_.variables = variables; }
   void give(const Payload& state);
   void take(const protocol::ChunksTaken& taken);
 
@@ -56,6 +59,8 @@ class ScriptStateClient {
     core::Checkpoint::Shard state;
     std::uint64_t request = 0;  // Number of the request that is under way, or 0.
   };
+
+  void settle();
 
   core::Outbox& out_;
   const ServerLinks& links_;

@@ -510,7 +510,7 @@ void Worker::on(const core::FromScript& said) {
     out_.send(kCoordinator, *audited);
     say_ready_if_prepared();
   } else if (stay_) {
-    out_.send(kCoordinator, said.message);
+    out_.send(kCoordinator, said.message, said.payload);
   }
 }
 

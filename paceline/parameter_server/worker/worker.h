@@ -125,6 +125,9 @@ class Worker {
   void from_coordinator(const protocol::ChunksTaken& taken) { script_.take(taken); }
   void from_coordinator(const protocol::ScriptState& state);
   void from_coordinator(const protocol::Chunk& chunk, const Payload& payload);
+  void from_coordinator(const protocol::Decisions&, const Payload& variables) {
+    script_.take_variables(variables);
+  }
   void from_coordinator(const protocol::Finish& finish);
   // The worker has an incarnation when it takes these.
   void from_server(std::uint32_t server, const protocol::Initialised&);

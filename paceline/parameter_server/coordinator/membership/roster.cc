@@ -181,6 +181,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   if (start_.empty())
     start_ = options_.history.resume ? options_.history.resume->start : join.start;
   split_ = split;
+  has_variables_ = count_in(join.start, "states") > 0;
   last_position_ =
       split.positions * (join.max_steps - std::min(join.max_steps, count_in(start_, "step")));
   epoch_offset_ = split.positions * count_in(start_, "epoch_step") % join.dataset_size;

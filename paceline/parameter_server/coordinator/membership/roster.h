@@ -81,6 +81,7 @@ class Roster {
   std::uint64_t max_shards(const protocol::Join& join) const;
   bool has_model() const { return !first_.tensors.empty(); }
   const core::BatchSplit& split() const { return split_; }
+  bool has_variables() const { return has_variables_; }  // The script calls paceline.state().
   Epochs epochs() const { return {first_.dataset_size, last_position_, epoch_offset_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return first_.dataset_size; }
@@ -208,6 +209,7 @@ class Roster {
   protocol::Join first_;               // The first worker's request. Empty until it comes.
   std::string start_;                  // If the history has none, the first worker sets it.
   core::BatchSplit split_;
+  bool has_variables_ = false;
   Payload script_state_;
 };
 

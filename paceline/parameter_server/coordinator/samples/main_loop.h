@@ -25,8 +25,11 @@ class MainLoop {
   // Whether the main worker may train these samples, although its loop has passed their batch.
   bool may_repeat(const Batch& samples) const;
   // Whether the others must leave the samples of a lost main worker alone. An extra iteration would
-  // spoil the count of its successor.
-  bool is_awaited() const { return keeps_count() && is_trusted() && !roster_.is_ready(worker()); }
+  // spoil the count of its successor, and a step without a main script would change no variable.
+  bool is_awaited() const {
+    return (keeps_count() || roster_.has_variables()) && is_trusted() &&
+           !roster_.is_ready(worker());
+  }
 
   // Call it regularly. Samples are *stranded* if only a repeat could train them. Returns true if
   // the run must skip them now, because no other worker has come for them.
