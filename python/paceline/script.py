@@ -41,6 +41,7 @@ from paceline._data.stream import is_reading
 from paceline._data.totals import add, measure
 from paceline._patches import old_files
 from paceline._state.tensors import parameters_of
+from paceline._state.variables import State
 from paceline._step import resume, telemetry
 from paceline._step.session import current
 from paceline.errors import InvalidArgument, Unavailable
@@ -60,6 +61,7 @@ __all__ = [
     "save",
     "should_step",
     "size",
+    "state",
     "status",
     "steps",
     "weight",
@@ -189,7 +191,7 @@ def prepare(
     depends_on_iteration_count
         False declares that your training depends on no count of iterations, such as `step += 1`, the index of
         `enumerate` or the patience of early stopping. A count for printing does no harm. The run may then repeat an
-        iteration. `--resume` and a policy with whole batches need the declaration.
+        iteration. A policy with whole batches needs the declaration. So does `--resume`, unless you call `state`.
         False also declares that you give any averaged weights to `register_average`.
     after_refresh
         Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to
@@ -204,7 +206,6 @@ def prepare(
     ------
     InvalidArgument
         The model is missing, both the loader and the optimizer are missing, or an option does not fit the run.
-        The run has `--resume`, but neither `--accept-difference counter` nor `depends_on_iteration_count=False`.
         A `Trainer` uses `auto_find_batch_size`, DeepSpeed or FSDP.
 
     Notes
@@ -290,7 +291,6 @@ def begin_own_loop(caller: advice.Caller, objects: tuple[object, ...], accumulat
 def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
     """Gives the script's objects to the session, and creates the adapter that follows the script's loop."""
     session = current()
-    resume.check_variables(session.setup)
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
     loaders = sources.among(objects)
     session.add(*(component for component in objects if all(component is not loader for loader in loaders)))
@@ -433,6 +433,42 @@ def register_average(average: object) -> None:
         current().add_average(average)
 
 
+def state(**variables: Any) -> Any:
+    """Returns an object that has your loop's variables as its attributes, also without a run.
+
+    The run keeps them as it keeps a scheduler. Each checkpoint has the main worker's values, and after `--resume` this
+    call returns them. An iteration that the run discards leaves them unchanged. A worker that joins, or that takes
+    the main worker's place, gets them.
+
+    Call it before the training loop. It declares that the loop keeps no other count, so write `while state.step < n`
+    and not `for step in range(n)`. Loop over `epochs`, if there are any. docs/how-to/resume.md has an example.
+
+    Parameters
+    ----------
+    **variables
+        The first values: numbers, strings, None, tensors and NumPy arrays, and lists, tuples and dicts of these.
+        A set or a deque may hold numbers. The run copies them in each step, and the limit is 16 MiB.
+
+    Raises
+    ------
+    InvalidArgument
+        A value is of another kind. A later assignment raises it too.
+
+    Examples
+    --------
+    >>> loop = state(step=0, history=[])
+    >>> loop.step += 1
+    >>> loop
+    state(step=1, history=[])
+    """
+    if not in_run():
+        return State(variables, lambda *_: True)
+    session = current()
+    if not session.has_joined and not session.variables.is_used:
+        session.variables.load_state_dict(resume.saved_loop(session.settings).variables)
+    return session.variables.register(variables)
+
+
 # ---- in the loop ----
 
 
@@ -440,8 +476,7 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
     A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier
-    ones too. It sees one batch in each, which changes nothing, and validates. Under `--sync` and `--code` it always
-    passes through the first epoch, in which it audits the loss.
+    ones too. It sees one batch in each, which changes nothing, and validates.
 
     Parameters
     ----------
@@ -475,6 +510,7 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
         steps = checked_count("the steps of paceline.epochs()", steps, min_value=1)
     if in_run():
         current().recorder.expect_epochs(end)
+        current().loss_report.epoch_offset = 0 if epoch else 1
     while epoch < end:
         if loop := _script.loop:
             if isinstance(loop, OwnDataLoop):
@@ -692,7 +728,12 @@ def is_main() -> bool:
     It is false while a late worker passes through epochs that the others have finished. The worker already has the
     newest weights there, so it would save them under the number of an old epoch.
     """
-    return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().cursor.is_behind)
+    if not in_run():
+        return True
+    session = current()
+    if not is_reading():
+        session.variables.follow_role()
+    return (is_reading() or session.settings.is_main_now) and not session.cursor.is_behind
 
 
 def steps() -> int:
@@ -707,6 +748,11 @@ def steps() -> int:
     if not in_run():
         return _steps_alone()
     session = current()
+    if not session.cursor.restores and not session.setup.phase.training:  # The run's replica has yet to arrive.
+        known = max(session.progress.updates, resume.saved_loop(session.settings).steps)
+        if not session.has_joined or known > session.progress.updates:
+            session.variables.note_steps(known)
+            return known
     step = session.step
     if session.setup.is_decoded and step and step.window.assignment and not step.has_updated:
         # The worker's first partition has counted the step already. A loss may depend on this number, so all

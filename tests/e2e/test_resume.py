@@ -136,8 +136,7 @@ def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     assert done.returncode == 0, done.stderr
     epochs = [epoch for epoch, *_ in lines]
     assert epochs.count(1) <= 1, "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
-    assert not (tmp_path / "seen-False-0").read_text().startswith("0 ")
-    assert epochs.count(0) == 2 * 4, "each other worker makes the passes of its audit in the first epoch"
+    assert 0 not in epochs, "also an audit runs in no finished epoch"
     for epoch in (4, 5):
         assert sorted(i for e, *indices in lines if e == epoch for i in indices) == list(range(640))
 

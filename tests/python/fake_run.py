@@ -100,7 +100,7 @@ class FakeRun:
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.flags, self.suits_servers, self.suits_merges = {}, {}, True, True
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
-        self.inputs = None
+        self.inputs = self.variables = None
         self.inboxes = collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
         self.shares_evaluations = False
@@ -167,6 +167,7 @@ class FakeRun:
 
 class FakeBackend:
     replicates = True
+    main_misses_steps = False
     has_audited = False
     calibrations = 0
 
@@ -316,6 +317,12 @@ class FakeBackend:
     def share_decisions(self):
         self.run.decisions = self.replica.decisions
 
+    def share_variables(self, stored):
+        self.run.variables = states.pack(stored)
+
+    def take_variables(self):
+        return self.run.variables and states.load(states.unpack(self.run.variables))
+
     def report(self, effect, kind, text, number=0):
         if effect is Effect.EACH_BATCH:
             self.run.rule = self.run.rule._replace(exchanges_each_batch=True)
@@ -385,6 +392,7 @@ class SparseBackend:
     """
 
     replicates = True
+    main_misses_steps = False
 
     def __init__(self, steps, extra_before, global_batch):
         self.steps, self.extra_before, self.global_batch, self.step = list(steps), extra_before, global_batch, 0
@@ -416,6 +424,12 @@ class SparseBackend:
 
     def share_decisions(self):
         pass
+
+    def share_variables(self, stored):
+        pass
+
+    def take_variables(self):
+        return None
 
     def share_inputs(self, checksum):
         pass

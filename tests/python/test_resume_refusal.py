@@ -7,6 +7,7 @@ import torch
 from paceline import script
 from paceline._base import advice, environment, process
 from paceline._base.environment import Settings
+from paceline._step import resume
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
 
@@ -41,6 +42,8 @@ def begin(monkeypatch):
 def test_each_kind_of_loop_is_refused_with_advice_that_fits_it(begin, policy, call, declaration):
     with pytest.raises(InvalidArgument, match="--resume cannot restore the loop's own variables") as refusal:
         call(begin(run_is_resumed=True, policy=policy))
+        script.current().next_window()
+    assert refusal.value.fix.startswith("keep them in `state = paceline.state(")
     assert declaration in refusal.value.fix and "--accept-difference counter" in refusal.value.fix
 
 
@@ -50,4 +53,5 @@ def test_each_kind_of_loop_is_refused_with_advice_that_fits_it(begin, policy, ca
 def test_a_job_hears_at_its_first_start_that_a_restart_would_be_refused(begin, caplog, accepted, may_count, warnings):
     process.warn_once.cache_clear()
     script.prepare(*begin(resumes_on_restart=True, accept_difference=accepted), depends_on_iteration_count=may_count)
+    resume.check_variables(script.current().setup)
     assert caplog.text.count("a restart of this job will be refused") == warnings

@@ -22,6 +22,7 @@ from paceline._adapters.stand_in import StandInWatch
 from paceline._agreement.batching import ask_run
 from paceline._base import advice
 from paceline._base.backend import Effect
+from paceline._base.loop_kind import LoopKind
 from paceline._base.process import logger, warn_once
 from paceline._data import sources
 from paceline._data.division import Division, Iteration
@@ -87,6 +88,12 @@ class _UntrainedLoopWatch:
 
 def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int], None]) -> int:
     """Returns the first epoch from `epoch` on that the run has not left. `peek_at` begins an epoch."""
+    if (
+        session.cursor.is_in_epoch
+        and session.cursor.epoch + 1 == session.progress.epoch
+        and not session.settings.policy
+    ):
+        peek_at(session.progress.epoch)  # The replica is from the next epoch's start.
     while session.cursor.is_behind and not session.cursor.is_done:
         if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
             # The script leaves out the epoch that the session has looked at too, and no replica brings its schedulers.
@@ -290,7 +297,7 @@ class LoaderLoop:
             fix = "Step under `if paceline.should_step():`"
             if division.accumulation < accumulation:
                 fix += f", and give paceline.prepare() gradient_accumulation_steps={accumulation}"
-            if division.keeps_iterations and setup.may_count:
+            if division.keeps_iterations and setup.loop_kind is not LoopKind.DECLARED:
                 fix += f". If the loop depends on no counter, also {allow}"
         elif advice.caller == "Accelerate" and division.keeps_iterations and division.accumulation > 1:
             fix = f"If the loop depends on no counter, {allow}"
@@ -318,13 +325,23 @@ class LoaderLoop:
             session.configure(uses_run_epochs=True)
         if self._position.is_used_up():
             return epoch
-        # Joining reads from a stream, which the script may have to set up first.
-        if not session.has_joined and isinstance(session.setup.order, Order):
-            session.setup.order.expect_set_epoch(epoch)
-            self._begin(epoch)
-        self._next_epoch = _skip_finished_epochs(session, epoch, self._peek_at)
+        with session.variables.between_epochs():
+            if not session.has_joined:
+                self._join_at(epoch)
+            self._next_epoch = _skip_finished_epochs(session, epoch, self._peek_at)
         self._skipped += self._next_epoch - epoch
         return self._next_epoch
+
+    def _join_at(self, epoch: int) -> None:
+        """Joining reads from a stream, which the script may set up first. So a run that begins now joins later."""
+        session, dataset = self._session, self._source.loader.dataset
+        if isinstance(session.setup.order, Order):
+            session.setup.order.expect_set_epoch(epoch)
+            self._begin(epoch)
+        elif session.settings.run_is_resumed or session.settings.starts_late:
+            if epoch and hasattr(dataset, "set_epoch"):  # The run compares the samples of the script's first epoch.
+                dataset.set_epoch(epoch)
+            self._peek_at(epoch)
 
     def _peek_at(self, epoch: int) -> None:
         if self._session.setup.stream:  # The script has not called `set_epoch` yet.
@@ -469,7 +486,8 @@ class OwnDataLoop:
             )
         session.begin_epoch(self._first_epoch)
         self._next_window()
-        for schedule in session.replica.schedules if session.setup.division.batch_size else ():
+        drops_step = session.setup.division.batch_size or (session.window and session.window.is_dummy)
+        for schedule in session.replica.schedules if drops_step else ():
             schedule.complete_step()
 
     def _begin_epoch(self, epoch: int) -> None:

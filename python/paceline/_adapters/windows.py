@@ -16,6 +16,7 @@ from paceline._adapters.loops import LoaderLoop
 from paceline._agreement.batching import ask_division
 from paceline._base import advice
 from paceline._base.backend import Effect
+from paceline._base.loop_kind import LoopKind
 from paceline._data.division import Iteration
 from paceline._data.sources import Source
 from paceline._data.stream import is_stream
@@ -36,11 +37,11 @@ def shares_micro_batches(setup: Setup, source: Source, accumulation: int) -> boo
     # A checkpoint names its samples by their positions in a step, so a resume must divide the steps as before.
     if settings.run_is_resumed and (before := ask_division(settings, setup.phase.training)) is not None:
         return before
-    if not setup.depends_on_iteration_count:
+    if setup.loop_kind is LoopKind.DECLARED:
         return True
     # The batches of an iterable have no known size yet.
     may_have_one_sample = source.has_rows or getattr(source.loader.batch_sampler, "batch_size", None) == 1
-    is_accepted = "counter" in settings.accepted_topics and not settings.exact
+    is_accepted = setup.loop_kind is LoopKind.ACCEPTED and not settings.exact
     return is_accepted and (may_have_one_sample or setup.keeps_batches_whole)
 
 

@@ -16,6 +16,7 @@ import torch
 from torch.optim import Optimizer
 
 from paceline import _worker
+from paceline._base.loop_kind import LoopKind
 from paceline._worker import AuditResult as AuditResult
 from paceline._worker import Certainty as Certainty
 from paceline._worker import Effect as Effect
@@ -71,6 +72,7 @@ class Enrollment:
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
     weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
     training_bytes: int = 0
+    loop: LoopKind = LoopKind.DECLARED
     is_decoded: bool = False  # See `Setup.is_decoded`.
     data_set: dict[str, list[Any]] | None = None  # For partitioned data, the fields of `protocol::DataSet`.
 
@@ -285,6 +287,8 @@ class _CommonBackend(Protocol):
     When the run ends for this worker, `next` and `flush` raise what `process.ending` returns.
     """
 
+    main_misses_steps: bool  # Whether the run makes steps without the main worker.
+
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         """Waits for the next step of the script's epoch, which ends before the step `until`.
 
@@ -315,6 +319,12 @@ class _CommonBackend(Protocol):
 
     def main_inputs(self) -> int | None:
         """Returns that checksum if it has arrived. It does not wait."""
+
+    def share_variables(self, stored: dict[str, object]) -> None:
+        """Sends the variables of the main script's loop to the other workers, as a tree for `state.pack`."""
+
+    def take_variables(self) -> Any:
+        """Returns the newest such tree once, or None. It does not wait."""
 
     def flush(self) -> Pause:
         """The script has left its loop early. This merges its local steps."""

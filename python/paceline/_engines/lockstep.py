@@ -46,11 +46,13 @@ class LockstepBackend:
     """
 
     replicates: Literal[True] = True
+    main_misses_steps = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         self._settings = settings
         self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
         self._is_over = False
+        self._variables: Any = None  # The main script's, until `take_variables`.
         self._group_id = 0
         self._group: Group | None = None
         self._collective: CollectiveExchange | None = None
@@ -127,8 +129,7 @@ class LockstepBackend:
         self._replica.model.copier.wait()  # After a failed backward pass, a job may still write to the vector.
         while True:
             action = question()
-            if decisions := self._worker.take_decisions():
-                self._replica.take_decisions(decisions)
+            self._take_decisions()
             if action in (Action.WAIT, *_SNAPSHOTS) and self._replica.has_decisions():
                 raise DecisionsArrived  # The decisions may change the replica, so they must apply before a snapshot.
             if action is Action.WAIT:
@@ -269,6 +270,22 @@ class LockstepBackend:
 
     def share_decisions(self) -> None:
         self._worker.share_decisions(self._pack(vars(self._replica.decisions)))
+
+    def share_variables(self, stored: dict[str, object]) -> None:
+        self._worker.share_decisions(self._pack({"variables": stored}))
+
+    def take_variables(self) -> Any:
+        self._take_decisions()
+        variables, self._variables = self._variables, None
+        return variables
+
+    def _take_decisions(self) -> None:
+        """A framework sends its decisions on this channel, and a script's own loop its variables."""
+        if packed := self._worker.take_decisions():
+            with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
+                self._variables = state.load(state.unpack(packed)["variables"])
+                return
+            self._replica.take_decisions(packed)
 
     def _pack(self, tree: object) -> StateBuffer:
         return cast(StateBuffer, state.pack(tree, self._create_buffer))

@@ -17,21 +17,23 @@ from paceline.errors import InvalidArgument
 _REMEMBERED_STEPS = 256  # More than a worker can lead the main one by.
 
 
+def why_main_misses_steps(settings: Settings, has_whole_batches: bool) -> str:
+    """Returns an empty text if the main worker runs each step."""
+    if has_whole_batches:
+        return f"under {advice.SERVER_OPTION} each worker trains whole batches of this script"
+    if settings.code or traits_of(settings.policy).leaves_out_stragglers:
+        return f"{'--code' if settings.code else f'--sync {settings.policy}'} goes on without slow workers"
+    return ""
+
+
 def check_counter(settings: Settings, has_whole_batches: bool) -> None:
     """Raises InvalidArgument if the main worker cannot run each step of a loop that may count its steps."""
-    if "counter" in settings.accepted_topics:
-        return
-    if has_whole_batches:
-        cause = f"under {advice.SERVER_OPTION} each worker trains whole batches of this script"
-    elif settings.code or traits_of(settings.policy).leaves_out_stragglers:
-        cause = f"{'--code' if settings.code else f'--sync {settings.policy}'} goes on without slow workers"
-    else:
-        return
-    raise InvalidArgument(
-        f"{cause}, so the loop's own step counter, and any schedule or save that follows it, would be wrong",
-        f"if the loop depends on no counter, {advice.declaration()}, and otherwise add --accept-difference counter "
-        "to train anyway",
-    )
+    if cause := why_main_misses_steps(settings, has_whole_batches):
+        raise InvalidArgument(
+            f"{cause}, so the loop's own step counter, and any schedule or save that follows it, would be wrong",
+            f"if the loop depends on no counter, {advice.declaration()}, and otherwise add "
+            "--accept-difference counter to train anyway",
+        )
 
 
 class MainRates:

@@ -36,7 +36,7 @@ from paceline._base.backend import (
 from paceline._base.environment import Settings
 from paceline._engines import policy_start, pull
 from paceline._engines.buffers import pushed_buffers
-from paceline._engines.main_loop import MainRates
+from paceline._engines.main_loop import MainRates, why_main_misses_steps
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.optimizer_calls import OptimizerCalls
 from paceline._engines.policy_audits import PolicyAudits
@@ -80,6 +80,7 @@ class PolicyBackend:
         self._enrollment = enrollment
         self._replica = replica
         self._step_positions = policy_start.step_positions(enrollment)
+        self.main_misses_steps = bool(why_main_misses_steps(settings, self._step_positions == 1))
         self._has_groups = policy_start.has_groups(enrollment)
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._began = time.perf_counter()
@@ -128,7 +129,7 @@ class PolicyBackend:
                 self._warn(sent_whole(name))
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
-        if pause := self._audit_pause():
+        if pause := self._skip_to_run_epoch(epoch) or self._audit_pause():
             return pause
         self._side_seconds += time.perf_counter() - self._resumed
         answer = self._await_position(until)
@@ -157,6 +158,22 @@ class PolicyBackend:
             return self._audit_pause() or self._begin_part(part)
         self._guard.check_tables()
         return self._leave_epoch(epoch, until, part)
+
+    def _skip_to_run_epoch(self, epoch: int) -> Pause | None:
+        """The first audit comes before the worker learns its position. It must not run a finished epoch's code."""
+        settings, progress = self._settings, self._replica.progress
+        if self._has_position or not self._audits.is_open or not (settings.run_is_resumed or settings.starts_late):
+            return None
+        if self._ask(self._worker.await_first_state) is Answer.OVER:
+            return None
+        run_epoch = self._state.first_epoch(self._ends_epoch_itself)
+        return Pause(Reason.BEHIND, progress.step - progress.run_start, run_epoch) if epoch < run_epoch else None
+
+    @property
+    def _ends_epoch_itself(self) -> bool:
+        """Whether the script runs the code after an epoch's loop, if the run is resumed exactly there."""
+        variables = self._replica.variables
+        return self._settings.is_main_now or bool(variables and variables.is_used and not self._settings.starts_late)
 
     def _audit_pause(self) -> Pause | None:
         passes, progress = self._audits.open_passes(), self._replica.progress
@@ -235,7 +252,7 @@ class PolicyBackend:
         progress = self._replica.progress
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
         # The same holds for all workers at the training's end.
-        counts_previous_step = self._settings.is_main_now or reached == self._final_step()
+        counts_previous_step = self._ends_epoch_itself or reached == self._final_step()
         step = reached - 1 if counts_previous_step else reached
         if not self._enrollment.epoch_steps:  # The script must read each epoch to find its end.
             return 1 if step >= until else 0
@@ -300,6 +317,12 @@ class PolicyBackend:
     def main_inputs(self) -> int | None:
         result = self.result.latest()
         return result.step if result else None
+
+    def share_variables(self, stored: dict[str, object]) -> None:
+        self._state.share_variables(stored)
+
+    def take_variables(self) -> Any:
+        return self._state.take_variables()
 
     def share_loss(self, loss: float) -> None:
         self._update.loss = loss if math.isfinite(loss) else None

@@ -61,6 +61,10 @@ class PolicyAudits:
     def rule(self) -> PartRule:
         return PartRule(audit_result=max(self._result, self._worker.audit_result()))
 
+    @property
+    def is_open(self) -> bool:
+        return self._is_open
+
     def open_passes(self) -> Audit | None:
         """Returns the passes that the script must make now, if there are any."""
         if not (self._audit and self._is_open):

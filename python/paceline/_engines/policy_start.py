@@ -15,6 +15,7 @@ from torch.utils.dlpack import to_dlpack
 from paceline._base import advice, gpu, refusals
 from paceline._base.backend import Enrollment
 from paceline._base.environment import Settings
+from paceline._base.loop_kind import LoopKind
 from paceline._data.order import Order
 from paceline._engines.main_loop import check_counter
 from paceline._engines.server_optimizer import ServerOptimizer
@@ -35,7 +36,7 @@ def check_script(settings: Settings, enrollment: Enrollment, replica: Replica) -
         coded = _check_coded_loader, _check_coded_scaler, _check_coded_tables
         checks += [partial(check, replica) for check in coded]
     checks.append(partial(ServerOptimizer, replica.model, replica.optimizers))
-    if enrollment.auditing.may_count:
+    if enrollment.loop.needs_each_step:
         checks.append(partial(check_counter, settings, has_whole_batches=step_positions(enrollment) == 1))
     refusals.check_all(*checks)
 
@@ -114,6 +115,7 @@ def join(
             "shuffling": _shuffling_text(replica.order),
             "batching": enrollment.batching,
             "may_count": enrollment.auditing.may_count,
+            "states": int(enrollment.loop is LoopKind.REGISTERED),
             **({"has_position": True} if replica.order is not None and replica.order.has_position else {}),
         },
         "scalars": scalars,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import cast
+from typing import Any, cast
 
 import torch
 from torch.optim import Optimizer
@@ -19,7 +19,8 @@ from paceline._base import advice
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._engines.server_optimizer import ServerOptimizer
-from paceline._state.replica import Replica
+from paceline._state import state
+from paceline._state.replica import Replica, read_snapshot
 from paceline._worker import PolicyWorker, StateBuffer
 
 _MIN_STEP_BYTES = 2**20  # Any step costs as much time as sending these bytes.
@@ -46,6 +47,19 @@ class PolicyState:
         self._hooks = contextlib.ExitStack()
         self._offered_step = 0
         self._state_bytes = 0  # Size of the last state.
+        self._first: StateBuffer | None = None  # The run's state, until `begin`.
+
+    def first_epoch(self, includes_end: bool) -> int:
+        """Returns the first epoch that the run's state has not finished, or 0.
+
+        With `includes_end`, an epoch lasts until the script has run the code after its last batch.
+        """
+        self._first = self._first or self._worker.first_state()
+        if self._first:
+            with contextlib.suppress(Exception):  # `begin` reports a state that does not fit.
+                stored = read_snapshot(self._first)
+                return int(stored["progress"]["epoch"]) + bool(stored["ends_epoch"] and not includes_end)
+        return 0
 
     def begin(self) -> bool:
         """The worker has its first batch, so the servers have the optimizer's state.
@@ -54,7 +68,7 @@ class PolicyState:
         """
         for optimizer in self._replica.optimizers:
             optimizer.state.clear()
-        packed = self._worker.first_state()
+        packed, self._first = self._first or self._worker.first_state(), None
         if packed:
             self._replica.restore(None, packed)
             # The state may come from `between_optimizers`.
@@ -79,13 +93,14 @@ class PolicyState:
         if self.is_wanted:
             self.give()
 
-    def give(self) -> None:
+    def give(self, ends_epoch: bool = False) -> None:
         """Answers the run's request. Inside `optimizer.step()`, the replica is still that of before the step."""
         self.is_wanted = False
         progress, packed = self._replica.progress, None
         if self._is_sound:
             with self._without_hooks():
-                packed = self._replica.snapshot(progress.step - progress.run_start, self._create_buffer, is_brief=True)
+                step = progress.step - progress.run_start
+                packed = self._replica.snapshot(step, self._create_buffer, is_brief=True, ends_epoch=ends_epoch)
         self._worker.give_state(cast("StateBuffer | None", packed))
 
     def offer(self, until: int) -> None:
@@ -100,7 +115,17 @@ class PolicyState:
         step_bytes = max(_MIN_STEP_BYTES, 4 * model.offsets[model.dense_count])
         if (replica.progress.step - self._offered_step) * step_bytes >= self._state_bytes:
             self._offered_step = replica.progress.step
-            self.give()
+            self.give(ends_epoch=True)
+
+    def share_variables(self, stored: dict[str, object]) -> None:
+        packed = state.pack(stored, lambda size: StateBuffer.create(self._folder, size))
+        self._worker.share_variables(cast(StateBuffer, packed))
+
+    def take_variables(self) -> Any:
+        if packed := self._worker.take_variables():
+            with contextlib.suppress(Exception):  # Bytes from a peer can make the parsers raise anything.
+                return state.load(state.unpack(packed))
+        return None
 
     def end(self, has_failed: bool, epoch_steps: int) -> None:
         """The script has ended. A resume with more epochs must not run the end of the last epoch again."""

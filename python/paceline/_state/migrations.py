@@ -17,10 +17,15 @@ def _add_backlogs(stored: dict[str, Any]) -> None:
     averages["backlogs"] = [{"missed": 0, "updated_steps": 0, "has_gaps": False} for _ in averages["states"]]
 
 
+def _add_variables(stored: dict[str, Any]) -> None:
+    stored.update(variables=None, ends_epoch=False)
+
+
 # Each function changes a `Replica.snapshot` of the format before into its own format. It gets the tree of
 # `state.unpack`, whose tensors are still in the file. The keys `optimizers` and `attributes` may be missing.
 _MIGRATIONS: dict[int, Callable[[dict[str, Any]], None]] = {
     2: _add_backlogs,
+    5: _add_variables,
 }
 
 FORMAT = max(_MIGRATIONS)

@@ -123,6 +123,22 @@ class Framework(Protocol):
         """
 
 
+class Variables(Protocol):
+    """The variables of `paceline.state()`."""
+
+    @property
+    def is_used(self) -> bool: ...
+
+    def state_dict(self) -> dict[str, object] | None: ...
+
+    def load_state_dict(self, stored: dict[str, Any] | None) -> None: ...
+
+
+def read_snapshot(packed: state.File) -> dict[str, Any]:
+    """Returns the tree of a snapshot, whose tensors are still in the file. It can raise any Exception."""
+    return migrations.migrate(state.unpack(packed, _OWN_IN_MERGES))
+
+
 @dataclasses.dataclass
 class Replica:
     """A back end reads and writes the script's state only through this class."""
@@ -138,6 +154,7 @@ class Replica:
     optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
     edits: Edits = dataclasses.field(default_factory=Edits)
     schedule_end: ScheduleEnd = dataclasses.field(default_factory=ScheduleEnd)
+    variables: Variables | None = None
     decisions: Record | None = None
     epoch_loss: EpochLoss = dataclasses.field(default_factory=EpochLoss)
     kept_state: str = ""  # Path of a value that a restore could not copy, and that differs from the run's.
@@ -225,9 +242,15 @@ class Replica:
         return file
 
     def snapshot(
-        self, run_step: int, create: Callable[[int], state.File] = state.in_memory, is_brief: bool = False
+        self,
+        run_step: int,
+        create: Callable[[int], state.File] = state.in_memory,
+        is_brief: bool = False,
+        ends_epoch: bool = False,
     ) -> state.File:
         """Returns the state beside the weights, which have the run's steps before `run_step`.
+
+        `ends_epoch` says that the script has had the last batch of its epoch.
 
         Checkpoints hold this state, so a change of its contents needs a migration (migrations.py).
         """
@@ -241,6 +264,8 @@ class Replica:
             {
                 "format": migrations.FORMAT,
                 "progress": dataclasses.asdict(self.progress),
+                "ends_epoch": ends_epoch,
+                "variables": self.variables and self.variables.state_dict(),
                 "epoch_loss": dataclasses.asdict(self.epoch_loss),
                 "groups": [optimizer["param_groups"] for optimizer in optimizers],
                 "schedules": [schedule.state_dict() for schedule in self.schedules],
@@ -271,7 +296,7 @@ class Replica:
             The state does not fit this script. The worker must not train then.
         """
         try:
-            self._load(weights, migrations.migrate(state.unpack(packed, _OWN_IN_MERGES)), role)
+            self._load(weights, read_snapshot(packed), role)
         except Exception as problem:  # Foreign bytes can make the parsers raise anything.
             self._fingerprint = (-1, [])
             raise InvalidArgument(
@@ -362,6 +387,8 @@ class Replica:
             **{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()}
         )
         self.averages.load_state_dict(received["averages"])
+        if self.variables:
+            self.variables.load_state_dict(received["variables"])
         if not self.edits.apply(received["settings"]):  # An edited schedule keeps its own values on purpose.
             self.kept_state = next(self._kept_values(received), self.kept_state)
         for name, tensor in self.model.inexact_tensors().items():

@@ -200,7 +200,7 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
     return file
 
 
-def unpack(file: File, optional: Collection[str] = ()) -> Any:
+def unpack(file: File, optional: Collection[str] = (), read_text: Callable[[str], str] = printable) -> Any:
     """Returns what `pack` got, but the tensors stay in the file until `load`.
 
     Foreign bytes can make it raise any Exception.
@@ -223,7 +223,7 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
     def decode(value: object, source: File) -> Any:
         nonlocal offset
         if not isinstance(value, dict):
-            return printable(value) if isinstance(value, str) else value
+            return read_text(value) if isinstance(value, str) else value
         ((kind, content),) = value.items()
         if kind in _SEQUENCES:
             return _SEQUENCES[kind](decode(child, source) for child in content)

@@ -7,14 +7,16 @@ from paceline._base.backend import Phase
 from paceline._engines.tables import find_tables
 from paceline._state.components import Components
 from paceline._state.edits import Edits
-from paceline._state.replica import Progress, Replica
+from paceline._state.replica import Progress, Replica, Variables
 from paceline._state.schedule_end import ScheduleEnd
 from paceline._state.tensors import FlatModel
 from paceline._step.setup import Setup
 from paceline._step.update_guard import UpdateGuard
 
 
-def make_replica(setup: Setup, components: Components, progress: Progress, guard: UpdateGuard) -> Replica:
+def make_replica(
+    setup: Setup, components: Components, progress: Progress, guard: UpdateGuard, variables: Variables
+) -> Replica:
     """Returns the replica of a training's first phase. It shares `progress` with the cursor."""
     tables = find_tables(components.models, components.optimizers) if setup.settings.policy else set()
     model = FlatModel(
@@ -35,6 +37,7 @@ def make_replica(setup: Setup, components: Components, progress: Progress, guard
         list(components.wrappers.values()),
         Edits(components.optimizers, schedules, setup.editable_settings),
         ScheduleEnd(schedules if setup.ends_with_schedule else (), progress.step),
+        variables,
     )
 
 

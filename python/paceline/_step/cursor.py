@@ -542,6 +542,14 @@ class Cursor:
         if isinstance(self.setup.order, Order):
             self.setup.order.leave_loop()
 
+    def end_training(self) -> None:
+        """The script has run the code after its last epoch. A resume with more epochs must not run that again."""
+        setup, progress = self.setup, self.progress
+        if not (setup.uses_run_epochs and self.backend.replicates) or self.is_at_max_steps:
+            return
+        if self.epoch == progress.epoch and progress.epoch_start < progress.step == self._data_end():
+            self._advance_epoch(progress.epoch + 1, skipped=0)
+
     def stop(self) -> None:
         """Ends the epoch, and does not tell the run."""
         self.is_in_epoch, self.awaited = False, None

@@ -47,7 +47,7 @@ from paceline._patches import files, replay
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.schedules import Scheduler
-from paceline._step import assembly, telemetry
+from paceline._step import assembly, resume, telemetry
 from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.membership import Connect, Membership, connect
@@ -58,6 +58,7 @@ from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
 from paceline._step.succession import Succession
 from paceline._step.update_guard import UpdateGuard
+from paceline._step.variables import VariableKeeper
 from paceline._step.watchers import diagnostics
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
@@ -86,6 +87,7 @@ class Session:
         self.recorder = telemetry.Recorder(self)
         self.loss_report = LossReport(self)
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
+        self.variables = VariableKeeper(self)
         self.process_watchers: list[Watcher] = []  # They change the whole process, so only its own session has some.
         self.succession: Succession | None = None  # The same holds for this one.
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
@@ -277,6 +279,8 @@ class Session:
         self.leave_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else checked_count("the epoch", epoch))
         saving.publish(self.position.epoch, -1)
+        if self.has_joined:
+            self.variables.begin_loop()
 
     def next_window(self, or_dummy: bool = False) -> Window | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
@@ -290,7 +294,8 @@ class Session:
         self.end_window()
         step, self._paused = self._paused, None
         if step:
-            return self._open(step)
+            self._open(step)
+            return self._catch_up(step) or step.window
         try:
             self._follow_new_parameters()
             window = self.cursor.next_window()
@@ -299,13 +304,15 @@ class Session:
         if window:
             step = self._join().new_step(window)
             self._open(step)
-            return self._check_schedulers(step) or window
-        return self._end_loop(last, or_dummy)
+            return self._check_schedulers(step) or self._catch_up(step) or window
+        return self._catch_up(None) or self._end_loop(last, or_dummy)
 
     def _join(self) -> OpenPhase:
         """Returns the open phase. The first call of a training connects to the run, and hooks into the model."""
         if self.phase:
             return self.phase
+        self.configure(has_variables=self.variables.is_used)
+        resume.check_variables(self.setup)
         if not self.setup.has_all_components:
             self.components.complete()
         setup = self.setup.with_max_steps().with_first_batch(self.progress.epoch)
@@ -320,10 +327,11 @@ class Session:
         if self.succession:
             self.cursor.must_wait = self.succession.must_wait
         self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        self.variables.begin_loop()
         return self.phase
 
     def _make_replica(self) -> Replica:
-        replica = assembly.make_replica(self.setup, self.components, self.progress, self._update_guard)
+        replica = assembly.make_replica(self.setup, self.components, self.progress, self._update_guard, self.variables)
         self.setup = self.setup.with_model(replica.model, replica.optimizers)
         return replica
 
@@ -508,6 +516,15 @@ class Session:
         self._pause(step)
         return self._open(self._join().new_step(self.cursor.scheduler_check()))
 
+    def _catch_up(self, step: Step | None) -> Window | None:
+        """Returns a dummy window to run before the step, or before the loop ends, if its variables lag behind."""
+        kind = self.variables.window_before(step and step.window)
+        if kind is None:
+            return None
+        if step:
+            self._pause(step)
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=kind)))
+
     def _pause(self, step: Step) -> None:
         for watcher in self._watchers:
             watcher.end_iteration(step)
@@ -573,6 +590,7 @@ class Session:
                 self.end_window()
             for watcher in self._watchers:
                 watcher.end_training(left)
+            self.cursor.end_training()
         self.step = None
         self.gradients.abandon_backward()
         if error and diagnostics.restarts_after(self.setup, step or self._left, error):
@@ -661,7 +679,7 @@ class Session:
     @property
     def _watchers(self) -> list[Watcher]:
         return (
-            [*self.phase.watchers, self.loss_report, self.scheduler_watch, *self.process_watchers]
+            [*self.phase.watchers, self.loss_report, self.scheduler_watch, self.variables, *self.process_watchers]
             if self.phase
             else []
         )

@@ -15,6 +15,7 @@ from paceline._agreement.batching import Batching, ask_run
 from paceline._agreement.samples import UNSEEDED
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
+from paceline._base.loop_kind import LoopKind
 from paceline._data.division import Division
 from paceline._data.iterables import RowStream
 from paceline._data.order import Order, OwnDataOrder
@@ -68,6 +69,7 @@ class Setup:
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
+    has_variables: bool = False  # Whether the script has called `paceline.state()`.
     own_epoch_steps: int = 0  # Steps in an epoch of a script without a loader, or 0 if it does not say.
     partitioned: PartitionedDataset | None = None  # Result of `paceline.partitioned`.
     loader: DataLoader[object] | None = None
@@ -115,15 +117,20 @@ class Setup:
         return bool(self.settings.policy)
 
     @property
+    def loop_kind(self) -> LoopKind:
+        """It matters only if the script has its own loop."""
+        return LoopKind.of(self.settings, not self.depends_on_iteration_count, self.has_variables)
+
+    @property
     def may_count(self) -> bool:
-        """Whether the script has its own loop, and has not declared that it keeps no count."""
-        return self.has_own_loop and self.depends_on_iteration_count
+        """Whether the script has its own loop, which may keep a count that the run cannot see."""
+        return self.has_own_loop and self.loop_kind.may_count
 
     @property
     def ends_with_schedule(self) -> bool:
         """Whether the script may stop by a count of its own, although its loop runs only some of the steps."""
-        is_accepted = "counter" in self.settings.accepted_topics
-        return self.may_count and is_accepted and bool(self.settings.policy) and not self.settings.max_steps
+        is_accepted = self.has_own_loop and self.loop_kind is LoopKind.ACCEPTED
+        return is_accepted and bool(self.settings.policy) and not self.settings.max_steps
 
     @property
     def must_slice(self) -> bool:
@@ -307,6 +314,7 @@ class Setup:
             weight_bytes=sum(parameter.nbytes for parameter in replica.model.parameters if parameter.is_cpu),
             training_bytes=training_bytes(replica.model, replica.optimizers),
             reads_ahead=reads_ahead,
+            loop=self.loop_kind if self.has_own_loop else LoopKind.DECLARED,
             is_decoded=self.is_decoded,
             data_set=None if self.partitioned is None else self.partitioned.description(),
         )

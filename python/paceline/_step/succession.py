@@ -12,6 +12,7 @@ from paceline import _worker
 from paceline._base import environment
 from paceline._base.backend import Assignment
 from paceline._base.environment import Settings
+from paceline._base.loop_kind import LoopKind
 from paceline._step.cursor import Cursor
 from paceline._step.step import Step
 from paceline._step.watchers.mismatches import MismatchTracker
@@ -59,7 +60,8 @@ class Succession(Watcher):
             self._tell(False)
 
     def _tell(self, is_right: bool) -> None:
-        if not self._cursor().setup.may_count or "counter" in self._settings.accepted_topics:
+        setup = self._cursor().setup
+        if not setup.has_own_loop or setup.loop_kind is not LoopKind.COUNTING:
             return
         self._is_right = is_right
         if not is_right:

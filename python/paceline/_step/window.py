@@ -28,6 +28,7 @@ class Kind(enum.Enum):
     CALIBRATION = enum.auto()  # A dry run that runs like a real window, and measures only its time.
     SCHEDULER_CHECK = enum.auto()  # A dummy that shows whether the script calls its scheduler in each step.
     DUMMY = enum.auto()  # Batches for a script that expects some, although the run has no samples for it.
+    CATCH_UP = enum.auto()  # A dummy in which the variables of `paceline.state()` count a step that they lack.
     PAST_LIMIT = enum.auto()  # A dummy after the last step. The loop counts it, because it may wait for its own limit.
 
 
@@ -53,6 +54,7 @@ _TRAITS = {
     Kind.CALIBRATION:     Traits(False,    False,  False,   False,  True,     True),
     Kind.SCHEDULER_CHECK: Traits(False,    False,  False,   False,  False,    True),
     Kind.DUMMY:           Traits(False,    False,  False,   False,  False,    False),
+    Kind.CATCH_UP:        Traits(False,    False,  False,   False,  False,    True),
     Kind.PAST_LIMIT:      Traits(False,    False,  False,   False,  False,    True),
 }
 # fmt: on

@@ -31,8 +31,8 @@ from paceline._step.window import Kind
 
 def _fix() -> str:
     return (
-        "Use paceline.steps() for limits and schedules, give any averaged weights to paceline.register_average(), "
-        f"and {advice.declaration()}"
+        "Keep the loop's variables in paceline.state(). Or use paceline.steps() for limits and schedules, "
+        f"give any averaged weights to paceline.register_average(), and {advice.declaration()}"
     )
 
 
