@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import dataclasses
+import itertools
 import threading
 import types
 
@@ -256,6 +257,22 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
         assert kinds(run, Effect.DIFFERENCE) == ({kind} if event in harmful else set()), event
         if event not in harmful:
             assert_as_alone(results, Script(habits))
+
+
+@pytest.mark.parametrize("habits, is_moved", [("average", False), ("counts average", True)])
+def test_a_dummy_window_is_a_difference_only_if_it_moves_a_registered_average(habits, is_moved):
+    def script(session):
+        def dummy_or_next(**options):
+            return session.dummy_window() if next(calls) == 3 else next_window(**options)
+
+        calls, next_window = itertools.count(), session.next_window
+        session.next_window = dummy_or_next
+        return Script(f"declares registered {habits}")(session)
+
+    results = (run := FakeRun(lambda _: [8])).train(script, 1)
+    assert kinds(run, Effect.DIFFERENCE) == ({"averaged_weights"} if is_moved else set())
+    if not is_moved:
+        assert_as_alone(results, Script(habits))
 
 
 @pytest.mark.parametrize(

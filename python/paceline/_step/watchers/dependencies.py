@@ -41,6 +41,8 @@ _AVERAGE_OF_ITERATIONS = Dependency(
     f"the script averages its weights. Call paceline.register_average(ema), and update it on all workers {_ASK}",
 )
 _AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(mismatches=(Mismatch.REPEAT, Mismatch.EXTRA))
+# An extra iteration harms a watched average only if it moves that average, and the run sees that.
+_AVERAGE_OF_STEPS = _AVERAGE_OF_ITERATIONS._replace(mismatches=(Mismatch.REPEAT,))
 _UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(mismatches=(Mismatch.SKIP,))
 
 
@@ -62,6 +64,7 @@ class Dependencies:
         self._asked = _Asked.NEVER
         # `Cursor.restores` when a dry run last moved an average. Only a restore undoes that.
         self._averaged_at: int | None = None
+        self._dummy_averaged_at: int | None = None  # The same for a dummy, as a resume has before its restore.
         self._settings: list[SupportsFloat] = []  # The optimizers' settings before the last update.
         self._aborted: tuple[int, list[float]] | None = None  # The last aborted step, and the settings of its update.
 
@@ -108,8 +111,10 @@ class Dependencies:
                 self._averaged_at = self._cursor.restores
             elif not step.ends_window:
                 self._found.add(_AVERAGE_OF_ITERATIONS)
+            elif step.window.is_dummy:
+                self._dummy_averaged_at = self._cursor.restores
             elif not (self._asked is _Asked.IN_THIS_ITERATION and step.may_commit):
-                self._found.add(_AVERAGE_OF_UPDATES)
+                self._found.add(_AVERAGE_OF_STEPS if step.window.counts else _AVERAGE_OF_UPDATES)
         if step.ends_window and step.needs_earlier_gradients:
             self._found.add(_GRADIENTS)
         if self._asked is _Asked.IN_THIS_ITERATION:
@@ -137,6 +142,8 @@ class Dependencies:
             tracker.seen.add(Mismatch.SKIP)  # The average lacks the weights of those steps.
         if averages.has_unregistered or (averages.is_stale and Mismatch.SKIP in tracker.seen):
             self._found.add(_UNSHARED_AVERAGE)
+        if self._dummy_averaged_at == self._cursor.restores:
+            self._found.add(_AVERAGE_OF_UPDATES)
         for kind, text, causes in self._found | self._suspected():
             if causes != (Mismatch.MICRO_BATCHES,):
                 yield Effect.WAITS, kind, f"the run waits for late workers, because {text}"
