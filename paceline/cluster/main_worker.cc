@@ -84,10 +84,11 @@ std::optional<RunEnd> fault_of_another_script(const ClusterMap& map, const Repor
 }  // namespace
 
 RunEnd end_without_count() {
-  return {ExitCode::Failed,
-          "the main worker is lost, and no other script has run every iteration of its loop. To go "
-          "on after such a loss, count with paceline.epochs() and paceline.steps(), and pass "
-          "depends_on_iteration_count=False to prepare()"};
+  return {
+      ExitCode::Failed,
+      "the main worker is lost, and no other script has run every iteration of its loop. To go "
+      "on after such a loss, register the loop's variables, as in state = paceline.state(step=0). "
+      "If it has none, pass depends_on_iteration_count=False to prepare()"};
 }
 
 bool is_main_worker_lost(const ClusterMap& map, const Reports& reports) {

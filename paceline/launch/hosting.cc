@@ -333,6 +333,9 @@ bool has_trained_nothing(const HostResult& result) {
   return result.stats.phase == core::Phase::Done && result.stats.samples.applied == 0;
 }
 
+constexpr const char* kUnsavedVariables =
+    "; the run saves a loop's own variables only if paceline.state() registers them";
+
 // Returns the words that follow the model's path. They are empty if nothing is left to do.
 std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   if (result.exit_code == ExitCode::Ok || result.saved.is_complete) return {};
@@ -342,12 +345,13 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   if (monitoring::whole_number(monitoring::field(start, "phase"), "training") > 0)
     return "; a run cannot be resumed after the script's first training";
   const std::string consent = option_for_resume(hosting.config, result.stats);
-  const char* const price = consent.empty() ? "" : ", but the loop's own variables start again";
+  const char* const remedy = consent.empty() ? "" : kUnsavedVariables;
+  const char* const price = consent.empty() ? "" : ", but they start again";
   // `--on` fetches the model next, and gives its own advice.
   if (!result.remote_model.empty()) {
     if (!hosting.invitation_file.empty())
-      return consent.empty() ? "" : cat("; a resume needs", consent);
-    return cat("; --resume", consent.empty() ? "" : " RUN", consent,
+      return consent.empty() ? "" : cat(remedy, "; a resume needs", consent);
+    return cat(remedy, "; --resume", consent.empty() ? "" : " RUN", consent,
                " on that machine goes on from there", price);
   }
   const store::RunFolder folder = folder_of_the_model(result);
@@ -359,11 +363,11 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   const bool is_launched = hosting.is_scheduled || !hosting.invitation_file.empty();
   const bool reopens = result.is_cut_off && !is_launched;
   if (config.is_script() && !reopens)
-    return cat("; --resume ", run, consent, " goes on from there", price);
+    return cat(remedy, "; --resume ", run, consent, " goes on from there", price);
   const char* const options = reopens || lacks_partitions(config.data) ? " --open" : "";
   const std::string inputs = config.is_script() ? hosting.script : input_words(config);
-  return cat("; to go on, type: paceline ", config.is_script() ? "run" : "train", " --resume ", run,
-             consent, options, inputs.empty() ? "" : " ", inputs);
+  return cat(remedy, "; to go on, type: paceline ", config.is_script() ? "run" : "train",
+             " --resume ", run, consent, options, inputs.empty() ? "" : " ", inputs);
 }
 
 // `prefix` stands before the path of a model that is saved.
@@ -507,8 +511,8 @@ ExitCode leave_job(const Hosting& hosting, const std::string& run, const HostRes
   }
   if (job.is_finished()) return ExitCode::Ok;
   const std::string consent = option_for_resume(hosting.config, result.stats);
-  notify(cat("the job has not finished. It goes on when it starts again",
-             consent.empty() ? "" : " with", consent));
+  notify(cat("the job has not finished", consent.empty() ? "" : kUnsavedVariables,
+             ". It goes on when it starts again", consent.empty() ? "" : " with", consent));
   return ExitCode::Terminated;
 }
 

@@ -41,6 +41,7 @@ def stop(folder, *options, **variables):
     stopped = run_script("train.py", options=["-np", 1, *options], cwd=folder, **variables)
     assert stopped.returncode == 130, stopped.stderr
     advice = re.search(r"(--resume .*) goes on from there", stopped.stderr)[1]
+    assert ("paceline.state() registers them; --resume" in stopped.stderr) == ("counter" in advice), stopped.stderr
     weights = safetensors.torch.load_file(folder / "runs/latest/checkpoints/last.safetensors")
     return shlex.split(advice), weights, batches(folder) // 2 + 2
 

@@ -60,6 +60,7 @@ def test_a_run_without_such_a_loop_saves_and_stops(tmp_path):
     write(tmp_path, inside=KILL)
     done, summary = run(tmp_path, ["-np", 1, "--sync", "dssp"])
     assert done.returncode == 4 and "no other script has run every iteration" in done.stderr, done.stderr
+    assert done.stderr.index("paceline.state(step=0)") < done.stderr.index("depends_on_iteration_count=False")
     assert counts(tmp_path) == [(step, step) for step in range(1, 13)]
     assert summary["batches"] == 12 and summary["model_file"].endswith("last.safetensors")
 

@@ -423,7 +423,7 @@ def test_the_run_waits_for_the_handler_and_names_what_a_second_ctrl_c_kills(tmp_
     run.send_signal(signal.SIGINT)
     errors = run.stderr.read()
     assert run.wait() == 130 and "killing what still runs: the main script\n" in errors, errors
-    assert "last.safetensors; --resume latest" in errors and "its files may be missing" in errors
+    assert re.search("last.safetensors;.* --resume latest", errors) and "its files may be missing" in errors
 
 
 OWN_DATA = """
