@@ -352,7 +352,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   const bool is_in_flight = std::exchange(worker.is_in_flight, false);
   const bool has_begun = is_in_flight || worker.begun;
   if (!has_begun && (guard_.holds_workers() || assignment_->must_wait(id))) return drain(id);
-  if (!has_begun && assignment_->has_outdated_lease(id)) leases_.take_back(id);
+  if (!has_begun) leases_.take_back_outdated(id);
   if (!supply(id) && !is_in_flight) return drain(id);
   slots_.apply(id, SlotEvent::Release, out_.now());
   metrics_.released(id);

@@ -274,8 +274,8 @@ class PlannedParts : public StepsOnDemand {
   bool must_wait(WorkerId worker) const override {
     return leads(worker) && options_.takes_over && planner_.is_main_early();
   }
-  bool has_outdated_lease(WorkerId worker) const override {
-    return leads(worker) && planner_.is_main_lease_outdated();
+  std::uint64_t outdated_samples(WorkerId worker) const override {
+    return leads(worker) ? planner_.outdated_main_samples() : 0;
   }
   bool may_cancel(WorkerId worker) const override { return !leads(worker); }
   std::vector<Batch> stranded() const override {

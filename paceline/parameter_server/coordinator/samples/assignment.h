@@ -78,8 +78,9 @@ class Assignment {
   // ---- a script's main loop (main_loop.h)
   // Whether the worker's next step waits for another worker.
   virtual bool must_wait(WorkerId) const { return false; }
-  // Whether the worker should give back what it has read ahead, and get other samples.
-  virtual bool has_outdated_lease(WorkerId) const { return false; }
+  // Returns how many of the samples that the worker has read ahead it must give back before its
+  // next step. These are the first ones of its lease.
+  virtual std::uint64_t outdated_samples(WorkerId) const { return 0; }
   virtual bool may_cancel(WorkerId) const { return true; }
   virtual std::vector<Batch> stranded() const { return {}; }
 

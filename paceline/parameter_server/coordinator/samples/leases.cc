@@ -70,6 +70,11 @@ void Leases::take_pushed(PendingPush& push, const protocol::Held& held) {
   if (!first.empty()) push.first = first.front();
 }
 
+void Leases::take_back_outdated(WorkerId id) {
+  while (const std::uint64_t count = assignment_.outdated_samples(id))
+    assignment_.give_back((*this)[id].samples.take(count));
+}
+
 bool Leases::take_back(WorkerId id) {
   LeasedSamples& samples = (*this)[id].samples;
   const std::vector<Batch> batches = samples.take(samples.size());

@@ -38,6 +38,7 @@ class Leases {
   void take_pushed(PendingPush& push, const protocol::Held& held);
   // Returns the worker's samples to the ledger. False: it had none.
   bool take_back(WorkerId worker);
+  void take_back_outdated(WorkerId worker);  // The worker has not begun its next step.
 
  private:
   const Strategy& strategy_;

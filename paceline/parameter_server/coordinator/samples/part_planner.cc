@@ -99,11 +99,18 @@ bool PartPlanner::is_main_early() const {
   });
 }
 
-bool PartPlanner::is_main_lease_outdated() const {
-  const std::span<const Batch> queue = parts_.leases[parts_.main.worker()].samples.batches();
-  if (queue.empty() || !helpers().empty()) return false;
-  const std::uint64_t end = queue.front().begin + queue.front().count;
-  return end % positions() > 0 && !parts_.ledger.free_between(end, end + 1).empty();
+std::uint64_t PartPlanner::outdated_main_samples() const {
+  const LeasedSamples& lease = parts_.leases[parts_.main.worker()].samples;
+  if (lease.size() == 0) return 0;
+  const Batch& next = lease.batches().front();
+  // A successor may have read ahead two parts of a batch while it was a helper. It keeps its later
+  // parts, because its predecessor may hold the rest of their batches.
+  if (next.begin / positions() < parts_.main.next_batch() && !parts_.main.may_repeat(next))
+    return next.count;
+  // It may have read ahead only its share of a batch whose helpers are gone.
+  const std::uint64_t end = next.begin + next.count;
+  const bool has_rest = end % positions() > 0 && !parts_.ledger.free_between(end, end + 1).empty();
+  return has_rest && helpers().empty() ? lease.size() : 0;
 }
 
 std::vector<Batch> PartPlanner::stranded() const {

@@ -56,9 +56,8 @@ class PartPlanner {
 
   // Whether a helper still computes a part of the main worker's next batch, or of an earlier one.
   bool is_main_early() const;
-  // Whether the main worker has read ahead only its share of a batch whose helpers are gone.
-  bool is_main_lease_outdated() const;
-  std::vector<Batch> stranded() const;  // See MainLoop::gives_up().
+  std::uint64_t outdated_main_samples() const;  // See Assignment::outdated_samples().
+  std::vector<Batch> stranded() const;          // See MainLoop::gives_up().
 
  private:
   struct Helper {
