@@ -59,7 +59,6 @@ std::vector<Difference> unchecked_of(const LockstepStats& lockstep) {
 // A script reports by itself that it has trained a part without a passed audit.
 std::vector<Difference> unchecked_on_servers(const RunStats& stats) {
   std::vector<Difference> all;
-  if (stats.samples.before > 0) all.push_back({"checkpoint", kUnknownHistory});
   if (!stats.model.optimizer_problem.empty())
     all.push_back({"optimizer_state", stats.model.optimizer_problem});
   return all;
@@ -80,6 +79,17 @@ bool read_reasons(const nlohmann::json& start, const char* key, std::vector<Diff
     add_reason(reasons, {item.key(), item.value().get<std::string>()});
   }
   return true;
+}
+
+// Older checkpoints of the parameter server have no reasons. Nor has the checkpoint of a lockstep
+// worker that has lost its coordinator.
+void inherit(const Checkpoint& checkpoint, std::vector<Difference>& differences,
+             std::vector<Difference>& unchecked) {
+  const nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
+  if (!read_reasons(start, "differences", differences) ||
+      !read_reasons(start, "unchecked", unchecked)) {
+    add_reason(unchecked, {"checkpoint", kUnknownHistory});
+  }
 }
 
 }  // namespace
@@ -113,18 +123,25 @@ void record_reasons(const RunStats& stats, Checkpoint& checkpoint) {
   const Assessment found = assess(stats);
   checkpoint.edits = stats.edits;
   nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
+  if (!start.is_object()) return;  // A C++ model has no script, and so no verdict.
   start["differences"] = reasons_json(found.differences);
   start["unchecked"] = reasons_json(found.unchecked);
   checkpoint.start = start.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
 }
 
-// A worker that has lost its coordinator writes a checkpoint without reasons.
 void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& lockstep) {
-  const nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
-  if (!read_reasons(start, "differences", lockstep.differences) ||
-      !read_reasons(start, "unchecked", lockstep.unchecked)) {
-    add_reason(lockstep.unchecked, {"checkpoint", kUnknownHistory});
-  }
+  inherit(checkpoint, lockstep.differences, lockstep.unchecked);
+}
+
+void inherit_reasons(const Checkpoint& checkpoint, PushStats& pushes) {
+  inherit(checkpoint, pushes.differences, pushes.unchecked);
+}
+
+std::string without_reasons(const std::string& start) {
+  nlohmann::json parsed = parse_json_or_null(start, kLocalJson);
+  if (!parsed.is_object() || parsed.erase("differences") + parsed.erase("unchecked") == 0)
+    return start;
+  return parsed.dump();
 }
 
 }  // namespace paceline::core

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <optional>
+#include <string>
 #include <string_view>
 #include <vector>
 
@@ -33,5 +34,8 @@ std::string_view to_string(Assessment::Verdict verdict);  // "same"
 // A checkpoint carries the reasons of its run, so that a resume cannot improve the verdict.
 void record_reasons(const RunStats& stats, Checkpoint& checkpoint);
 void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& lockstep);
+void inherit_reasons(const Checkpoint& checkpoint, PushStats& pushes);
+// Returns a checkpoint's `start` as its script has stated it.
+std::string without_reasons(const std::string& start);
 
 }  // namespace paceline::core

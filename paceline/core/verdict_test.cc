@@ -44,7 +44,7 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
 
     RunStats stats;
     stats.lockstep = facts;
-    Checkpoint checkpoint;
+    Checkpoint checkpoint{.start = "{}"};
     record_reasons(stats, checkpoint);
     LockstepStats resumed;
     inherit_reasons(checkpoint, resumed);
@@ -52,13 +52,12 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
   }
 }
 
-TEST(Verdict, TheParameterServerEarnsSameUnlessItHasResumedOrAScriptHasDoubts) {
+TEST(Verdict, TheParameterServerEarnsSameUnlessAScriptHasDoubts) {
   RunStats stats;
   stats.samples.applied = 5;
   EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Same);
   stats.samples.before = 2;
-  EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Unchecked);
-  stats.samples.before = 0;
+  EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Same);
   stats.pushes.unchecked = {{"slicing", "why"}};
   EXPECT_EQ(assess(stats).verdict, Assessment::Verdict::Unchecked);
 }

@@ -3,11 +3,13 @@
 Other policies learn about as much.
 """
 
+import json
 import re
 import runpy
 import signal
 
 import pytest
+import safetensors.torch
 import torch
 from conftest import DEADLINE, run_script, start_script, wait_for_file
 from test_split_batches import run
@@ -317,6 +319,25 @@ def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, mo
     assert 1e-6 < (weights["weight"] - alone).abs().max() < 1e-2
 
 
+INTERRUPTED = """
+import os, pathlib, signal, torch, paceline
+
+torch.manual_seed(0)
+model = torch.nn.Linear(4, 1)
+start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
+optimizer = torch.optim.AdamW(model.parameters(), lr=0.05)
+loader = torch.utils.data.DataLoader(torch.randn(64, 4), batch_size=8, shuffle=True)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+stops = pathlib.Path(__file__).with_name("stop").exists()
+for epoch in paceline.epochs(10**6 if stops else int(pathlib.Path(__file__).with_name("epochs").read_text())):
+    for inputs in loader:
+        optimizer.zero_grad()
+        (model(inputs) - inputs[:, :1].sin()).square().mean().backward()
+        optimizer.step()
+        if stops and paceline.is_main() and paceline.steps() == 11:
+            os.kill(os.getppid(), signal.SIGINT)
+"""
+
 # Without the run's checkpoint, a resume could get back neither the average, nor the scale, nor a scheduler that takes
 # a metric.
 STOPPED = """
@@ -346,6 +367,24 @@ finally:
         adam_steps = optimizer.state_dict()["state"][0]["step"]
         print(epoch, int(average.n_averaged), scaler.get_scale(), optimizer.param_groups[0]["lr"], float(adam_steps))
 """
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("policy, verdict", [("bsp", "same"), ("dssp", "different")])
+def test_a_resume_under_bsp_keeps_the_verdict_of_the_stopped_run(tmp_path, policy, verdict):
+    (tmp_path / "train.py").write_text(INTERRUPTED)
+    (tmp_path / "stop").touch()
+    stopped = run_script("train.py", options=["-np", 2, "--sync", policy, "--step-floor-ms", 50], cwd=tmp_path)
+    assert stopped.returncode == 130, stopped.stderr
+    (tmp_path / "stop").unlink()
+    batches = json.loads((tmp_path / "runs/latest/summary.json").read_text())["batches"]
+    (tmp_path / "epochs").write_text(str(batches // 8 + 2))
+    resumed = run_script("train.py", options=["--resume", "latest", "--sync", "bsp"], cwd=tmp_path)
+    assert resumed.returncode == 0, resumed.stderr
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert (summary["verdict"], summary["unchecked"]) == (verdict, []), resumed.stderr
+    weights = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors")
+    assert (error_of(weights, tmp_path) < 1e-4) == (verdict == "same")
 
 
 @pytest.mark.full

@@ -5,6 +5,8 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
+#include "paceline/core/verdict.h"
+#include "paceline/parameter_server/coordinator/reasons.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -81,8 +83,8 @@ void Checkpointer::begin(protocol::Decide& decide, Version version,
                              .settled = std::move(progress.settled),
                              .policy = strategy_.policy().spec(),
                              .policy_state = progress.policy,
-                             .facts = core::facts_of(roster_.profile(), roster_.untrained()),
-                             .edits = stats_.edits};
+                             .facts = core::facts_of(roster_.profile(), roster_.untrained())};
+  lacks_script_state_ = scripts_.is_outdated();
   for (std::uint32_t s = 0; s < options_.servers; ++s) {
     collection_->checkpoint.shards.push_back({.count = roster_.shard_size(s)});
   }
@@ -127,12 +129,32 @@ void Checkpointer::write(core::Save::When when, core::Checkpoint checkpoint) {
   last_ = {out_.now(), checkpoint.in_units(checkpoint.samples), last_.collecting, last_.took};
   newest_ = checkpoint.samples;
   ++writing_;
-  out_.emit(
-      core::Save{when, std::move(checkpoint), /*needs_check=*/when == core::Save::When::Running});
+  add_reasons(checkpoint);
+  core::Save save{when, std::move(checkpoint), /*needs_check=*/when == core::Save::When::Running};
+  if (save.is_last()) final_ = save;
+  out_.emit(std::move(save));
+}
+
+// A script's finding may arrive after the servers' report of its push. So this waits for the
+// shards.
+void Checkpointer::add_reasons(core::Checkpoint& checkpoint) const {
+  core::RunStats stats = stats_;
+  if (lacks_script_state_) core::add_reason(stats.pushes.unchecked, missing_script_state());
+  core::record_reasons(stats, checkpoint);
+}
+
+// An audit may end while the last checkpoint is written, and no later one would have its result.
+void Checkpointer::rewrite_if_reasons_changed() {
+  if (!final_ || is_writing()) return;
+  core::Save save = *std::exchange(final_, std::nullopt);
+  const std::string written = save.checkpoint.start;
+  add_reasons(save.checkpoint);
+  if (save.checkpoint.start != written) write(save.when, std::move(save.checkpoint));
 }
 
 void Checkpointer::written(const core::Saved& saved, bool is_periodic) {
   if (writing_ > 0) --writing_;
+  if (saved.problem.empty()) rewrite_if_reasons_changed();
   if (!is_periodic) return;
   stats_.checkpoints.problem = saved.problem;
   last_.took = last_.collecting + (out_.now() - last_.at);

@@ -19,7 +19,8 @@ namespace paceline::parameter_server {
 //
 // Invariants: (1) all shards of a checkpoint have the same version; (2) periodic checkpoints take a
 // twentieth of the time at most; (3) the main script's state is never newer than the shards. It
-// could otherwise be in an epoch that the resumed run has not reached.
+// could otherwise be in an epoch that the resumed run has not reached; (4) a checkpoint has all
+// reasons that the verdict has when it is written, and the last one those of the run's end.
 class Checkpointer {
  public:
   Checkpointer(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
@@ -67,6 +68,8 @@ class Checkpointer {
   };
 
   Duration unmeasured_cost() const;
+  void add_reasons(core::Checkpoint& checkpoint) const;
+  void rewrite_if_reasons_changed();
 
   const CoordinatorOptions& options_;
   core::Outbox& out_;
@@ -76,7 +79,9 @@ class Checkpointer {
   ScriptStates& scripts_;
   core::RunStats& stats_;
   bool is_deferred_ = false;
+  bool lacks_script_state_ = false;  // Of the newest checkpoint.
   std::optional<Collection> collection_;
+  std::optional<core::Save> final_;  // The run's last checkpoint, until it is written.
   std::uint64_t number_ = 0;
   std::uint32_t writing_ = 0;  // checkpoints
   std::uint64_t newest_ = 0;   // Checkpoint::samples of the last write.

@@ -5,6 +5,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/memory_limit.h"
+#include "paceline/core/verdict.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -107,7 +108,7 @@ void Coordinator::on(const core::Received& received) {
 
 void Coordinator::on(const core::Started&) {
   if (options_.history.resume && metrics_.stats().start.empty()) {
-    metrics_.stats().start = options_.history.resume->start;
+    metrics_.stats().start = core::without_reasons(options_.history.resume->start);
   }
   detector_.start();
   startup_->start();
@@ -239,7 +240,9 @@ void Coordinator::finish(const core::Stop& stop) {
   // No training has followed the restore. The model may exist only in this process.
   if (const auto& model = options_.history.resume; model && options_.history.restores) {
     metrics_.stats().model.saved = model->version;
-    out_.emit(core::Save{core::Save::When::Stopped, *model});
+    core::Save save{core::Save::When::Stopped, *model};
+    core::record_reasons(stats(), save.checkpoint);
+    out_.emit(std::move(save));
   }
   metrics_.stats().phase = core::Phase::Done;
   metrics_.stats().failure = why_it_failed(stop);

@@ -7,6 +7,7 @@
 #include <nlohmann/json.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/parameter_server/coordinator/reasons.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -32,12 +33,23 @@ Metrics::Metrics(const CoordinatorOptions& options, core::Outbox& out)
   stats_.checkpoints.awaits_beyond.reset();
   begin_at(checkpoint);
   if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;
+  if (options.stream_unit != StreamUnit::Batches) return;
+  inherit_reasons(options.history, stats_);
+  if (stats_.last_applied == Time{}) known_until_ = stats_.samples.applied;
 }
 
 void Metrics::begin_at(const core::Checkpoint* model) {
   stats_.version = model ? model->version : 0;
   stats_.samples.applied = model ? model->in_units(model->samples) : 0;
   stats_.samples.skipped = model ? model->in_units(model->samples_skipped) : 0;
+  doubt_unknown_steps();
+}
+
+// An earlier coordinator may have trained, and died before its statistics reached this machine.
+void Metrics::doubt_unknown_steps() {
+  if (!known_until_ || stats_.samples.applied <= *known_until_) return;
+  core::add_reason(stats_.pushes.unchecked,
+                   {"lost_record", "the run has lost the record of how it made its first steps"});
 }
 
 void Metrics::resize(std::uint32_t workers) {
@@ -64,6 +76,7 @@ void Metrics::set_progress(Version version, const Ledger& ledger) {
 void Metrics::training_began(const Ledger& ledger, std::uint64_t epoch) {
   stats_.phase = core::Phase::Training;
   stats_.training = true;
+  doubt_unknown_steps();
   if (options_.history.term == 0 || stats_.last_applied == Time{}) {
     stats_.started = stats_.last_applied = out_.real_time();
     stats_.samples.before = ledger.applied_units();

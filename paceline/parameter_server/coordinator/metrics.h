@@ -68,12 +68,15 @@ class Metrics {
   bool is_record_due() const { return out_.now() - recorded_ >= options_.recording.metrics_every; }
 
  private:
+  void doubt_unknown_steps();
   void log_epoch();
   void note_problem(WorkerId worker, const protocol::Progress& progress);
 
   const CoordinatorOptions& options_;
   core::Outbox& out_;
   core::RunStats stats_;
+  // Applied batches whose reasons the statistics have. Null if they cover the whole run.
+  std::optional<std::uint64_t> known_until_;
   LossMean worker_losses_;
   // Groups may differ in their numbers of samples and of workers, so each partition counts by size.
   LossMean partition_losses_;

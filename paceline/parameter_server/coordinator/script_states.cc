@@ -16,7 +16,11 @@ constexpr Duration kMaxStepWait = std::chrono::seconds(10);
 
 ScriptStates::ScriptStates(const CoordinatorOptions& options, core::Outbox& out, Roster& roster,
                            const core::RunStats& stats)
-    : out_(out), roster_(roster), stats_(stats), pool_(options.make_draft) {}
+    : out_(out),
+      roster_(roster),
+      stats_(stats),
+      pool_(options.make_draft),
+      received_at_(stats.samples.before) {}
 
 // ---- from the main worker ----
 
@@ -28,6 +32,9 @@ bool ScriptStates::fetch() {
   out_.send(worker_node(main), protocol::FetchScriptState{});
   return true;
 }
+
+// The state that a script sends unasked may overtake the push of its last step.
+bool ScriptStates::is_outdated() const { return stats_.samples.applied > received_at_ + 1; }
 
 void ScriptStates::take(WorkerId worker, const protocol::ScriptState& state) {
   if (worker != roster_.machines().main() || !roster_.is_in(worker)) return;
@@ -49,6 +56,7 @@ void ScriptStates::take(WorkerId worker, const protocol::Chunk& chunk, const Pay
   if (fetch_) fetch_->heard = out_.now();
   if (!incoming_->receiver.is_done()) return;
   roster_.set_script_state(incoming_->receiver.payload());
+  received_at_ = stats_.samples.applied;
   incoming_.reset();
   fetch_.reset();
 }

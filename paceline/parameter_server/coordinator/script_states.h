@@ -23,6 +23,8 @@ class ScriptStates {
   // Asks the main worker for its state. Returns false if there is no such script.
   bool fetch();
   bool is_fetching() const { return fetch_.has_value(); }
+  // Whether the script has trained on since the roster got its state.
+  bool is_outdated() const;
   void tick();
 
   void take(WorkerId worker, const protocol::ScriptState& state);
@@ -55,6 +57,7 @@ class ScriptStates {
   Roster& roster_;
   const core::RunStats& stats_;
   DraftPool pool_;
+  std::uint64_t received_at_;  // Applied batches when the last state arrived.
   std::optional<Fetch> fetch_;
   std::optional<Incoming> incoming_;
   std::map<WorkerId, core::Sender> outgoing_;

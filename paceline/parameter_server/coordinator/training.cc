@@ -406,6 +406,7 @@ void Training::publish(protocol::Decide decide) {
   const protocol::Decide& numbered = log_.publish(std::move(decide));
   for (const protocol::Recipient& each : numbered.recipients) {
     if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
+    reasons_.tell({each.node.index}, each.incarnation);
     out_.send(each.node, protocol::CommitMarker{version_, numbered.progress});
   }
 }

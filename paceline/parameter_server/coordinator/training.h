@@ -18,6 +18,7 @@
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
 #include "paceline/parameter_server/coordinator/push_queue.h"
+#include "paceline/parameter_server/coordinator/reasons.h"
 #include "paceline/parameter_server/coordinator/samples/leases.h"
 #include "paceline/parameter_server/coordinator/samples/main_loop.h"
 #include "paceline/parameter_server/coordinator/split_advice.h"
@@ -178,6 +179,7 @@ class Training {
       {options_, roster_, strategy_, *assignment_, costs_, queue_, update_rule_, metrics_.stats()}};
   SplitAdvice split_advice_{roster_, strategy_, costs_, metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};
+  ReasonRelay reasons_{out_, metrics_.stats()};
   core::RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   std::optional<Regrouping> regrouping_;  // With partitioned data.
 

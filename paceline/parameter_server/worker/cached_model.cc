@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/core/verdict.h"
 #include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
@@ -32,8 +33,35 @@ void CachedModel::note(const core::Received& received) {
   } else if (const auto* marker = std::get_if<protocol::CommitMarker>(&received.message)) {
     markers_[marker->version] = *marker;
     if (markers_.size() > kMaxMarkers) markers_.erase(markers_.begin());
+    reasons_until_ = marker->version;
     cache_if_marked();
+  } else if (const auto* finding = std::get_if<protocol::Finding>(&received.message)) {
+    note(*finding);
   }
+}
+
+// Each new coordinator sends all reasons again.
+void CachedModel::note(const protocol::Finding& finding) {
+  using Effect = protocol::Finding::Effect;
+  const core::Difference reason{finding.kind, finding.text};
+  std::vector<core::Difference>& edits = reasons_.edits;
+  if (finding.effect == Effect::Difference) {
+    core::add_reason(reasons_.pushes.differences, reason);
+  } else if (finding.effect == Effect::Unchecked) {
+    core::add_reason(reasons_.pushes.unchecked, reason);
+  } else if (edits.size() < core::kMaxFindings && std::ranges::count(edits, reason) == 0) {
+    edits.push_back(reason);
+  }
+}
+
+// The servers may have trained on after this worker had lost the coordinator.
+void CachedModel::add_reasons(core::Checkpoint& checkpoint) const {
+  core::RunStats reasons = reasons_;
+  if (checkpoint.version > reasons_until_) {
+    core::add_reason(reasons.pushes.unchecked,
+                     {"checkpoint", "the checkpoint does not say how its last steps were trained"});
+  }
+  core::record_reasons(reasons, checkpoint);
 }
 
 void CachedModel::note(const core::Compute& step) {

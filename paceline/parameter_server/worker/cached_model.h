@@ -36,6 +36,8 @@ class CachedModel {
   // These two return null before the first whole model.
   std::optional<protocol::CommitMarker> marker() const;
   std::optional<core::Checkpoint> checkpoint() const;
+  // Records the verdict's reasons that the coordinator has sent (coordinator/reasons.h).
+  void add_reasons(core::Checkpoint& checkpoint) const;
   // Returns the next bytes of the flat vector, or null if the cache does not have them.
   Payload piece(const protocol::FetchWeights& wanted) const;
 
@@ -50,6 +52,7 @@ class CachedModel {
     std::vector<Payload> dense;
   };
 
+  void note(const protocol::Finding& finding);
   void cache_if_marked();
   Payload shard(std::size_t server) const;  // It may lie on a GPU.
   Payload on_host(Payload values) const;
@@ -64,6 +67,8 @@ class CachedModel {
   std::optional<Weights> last_step_;
   std::map<Version, protocol::CommitMarker> markers_;
   std::optional<Whole> cached_;
+  core::RunStats reasons_;
+  Version reasons_until_ = 0;  // Version of the last marker.
 };
 
 }  // namespace paceline::parameter_server

@@ -1,5 +1,6 @@
 #include "paceline/parameter_server/worker/cached_model.h"
 
+#include "paceline/core/verdict.h"
 #include "tests/fixtures/core/testing.h"
 
 namespace paceline::parameter_server {
@@ -49,6 +50,28 @@ TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {
   EXPECT_THAT(checkpoint->shards[1].parameters(), ElementsAre(3));
   step(6, 6, 30);
   EXPECT_EQ(cached_.checkpoint()->version, 6U);
+}
+
+TEST_F(CachedModelTest, KnowsTheReasonsUpToItsLastMarker) {
+  using enum protocol::Finding::Effect;
+  const auto reasons_at = [&](Version version) {
+    core::Checkpoint checkpoint{.start = "{}", .version = version};
+    cached_.add_reasons(checkpoint);
+    core::RunStats stats;
+    stats.edits = checkpoint.edits;
+    core::inherit_reasons(checkpoint, stats.pushes);
+    const core::Assessment found = core::assess(stats);
+    return std::pair(found.differences.size(), found.unchecked.size());
+  };
+  welcome(1);
+  marker(5);
+  EXPECT_THAT(reasons_at(5), ::testing::Pair(0U, 0U));
+  EXPECT_THAT(reasons_at(6), ::testing::Pair(0U, 1U));
+  cached_.note(core::Received{kCoordinator, protocol::Finding{Difference, "policy", "why"}});
+  cached_.note(core::Received{kCoordinator, protocol::Finding{Unchecked, "slicing", "why"}});
+  cached_.note(core::Received{kCoordinator, protocol::Finding{Note, core::kEdit, "why"}});
+  welcome(2);
+  EXPECT_THAT(reasons_at(5), ::testing::Pair(2U, 1U));
 }
 
 TEST_F(CachedModelTest, IgnoresAnotherIncarnation) {

@@ -538,7 +538,9 @@ void Worker::from_coordinator(const protocol::FetchWeights& wanted) {
 
 // The driver finishes the write before the process ends.
 void Worker::save(std::optional<core::Checkpoint> checkpoint) {
-  if (checkpoint) out_.emit(core::Save{core::Save::When::Running, std::move(*checkpoint)});
+  if (!checkpoint) return;
+  cached_.add_reasons(*checkpoint);
+  out_.emit(core::Save{core::Save::When::Running, std::move(*checkpoint)});
 }
 
 // The weights come first, because a server may never answer.

@@ -14,8 +14,6 @@
 namespace paceline::parameter_server {
 namespace {
 
-constexpr const char* kReturnKind = "stale_gradients";  // Of the verdict's reason.
-
 // Adam's steps do not grow with the gradient, so they cannot feed such an oscillation.
 bool needs_guard(const StalenessGuard::Parts& parts) {
   return parts.options.has_staleness_guard && parts.policy.is_asynchronous() &&

@@ -22,6 +22,8 @@ namespace paceline::parameter_server {
 // warning if its norms explode.
 class StalenessGuard {
  public:
+  static constexpr const char* kReturnKind = "stale_gradients";  // Of the verdict's reason.
+
   // All references outlive the guard.
   struct Parts {
     const CoordinatorOptions& options;

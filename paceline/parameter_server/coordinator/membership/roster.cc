@@ -9,6 +9,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/core/agreement.h"
+#include "paceline/core/verdict.h"
 #include "paceline/parameter_server/shards.h"
 
 namespace paceline::parameter_server {
@@ -179,7 +180,8 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   if (options_.history.resume && is_partitioned)
     core::add_data_facts(first_.profile, options_.history.resume->facts);
   if (start_.empty())
-    start_ = options_.history.resume ? options_.history.resume->start : join.start;
+    start_ = core::without_reasons(options_.history.resume ? options_.history.resume->start
+                                                           : join.start);
   split_ = split;
   has_variables_ = count_in(join.start, "states") > 0;
   last_position_ =
