@@ -39,11 +39,10 @@ from paceline._data.generators import offset_seeds
 from paceline._data.partitions import checked_partitions, concatenation
 from paceline._data.stream import is_reading
 from paceline._data.totals import add, measure
-from paceline._patches import old_files
 from paceline._state.tensors import parameters_of
 from paceline._state.variables import State
 from paceline._step import resume, telemetry
-from paceline._step.session import current
+from paceline._step.session import current, shared_files
 from paceline.errors import InvalidArgument, Unavailable
 
 __all__ = [
@@ -680,13 +679,16 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
     if not in_run():
         saving.write(obj, pathlib.Path(path))
     elif board := saving.board():
+        name, files = os.path.realpath(path), shared_files()
         if is_main():
-            old_files.of_worker(current().settings).keep(os.path.realpath(path))
+            files.keep_older(name)
         saved_folders.note_file(path)
-        board.save(obj, pathlib.Path(path), current().position, current().cursor.is_behind)
+        written = board.save(obj, pathlib.Path(path), current().position, current().cursor.is_behind)
+        files.audits.note(name, written)
+        files.old.settle(os.path.dirname(name))
         # It may have written a path that the main worker does not use.
         if not is_main() and not current().cursor.is_behind:
-            saved_files.note_written(current().settings, os.path.realpath(path), "other")
+            saved_files.note_written(current().settings, name, "other")
 
 
 # ---- the state of the run ----

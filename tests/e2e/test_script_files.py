@@ -156,3 +156,68 @@ def test_replayed_epochs_print_no_metrics_and_change_no_file(tmp_path, engine):
     assert "replayed epochs 1 to 2" in resumed.stderr and "paceline.epochs(" in resumed.stderr
     assert [path.read_text() for path in sorted(tmp_path.glob("log-*"))] == [*lines, "".join(lines)]
     assert "metrics of epoch 3 are false" in train(3, "third", "--resume", "latest").stderr
+
+
+AUDITED = """
+import pathlib, sys, paceline, torch
+
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+loader = torch.utils.data.DataLoader(torch.randn(32, 2), 8)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+for epoch in range(int(sys.argv[1])):
+    for batch in loader:
+        optimizer.zero_grad()
+        model(batch).square().mean().backward()
+        optimizer.step()
+        if paceline.steps() % 4 == 0:
+            torch.save(0, f"out/step{paceline.steps()}")
+            paceline.save(0, f"out/whole{paceline.steps()}")
+    pathlib.Path(f"out/picture{epoch}").write_text(sys.argv[1])
+"""
+
+
+def test_an_audit_saves_no_file_and_overwrites_none_of_a_finished_epoch(tmp_path):
+    (tmp_path / "train.py").write_text(AUDITED)
+    (out := tmp_path / "out").mkdir()
+    for epochs, options in (2, []), (3, ["--resume", "latest"]):
+        done = run_script("train.py", epochs, options=["-n", 2, "--sync", "bsp", *options], cwd=tmp_path)
+        assert done.returncode == 0, done.stderr
+    expected = [
+        name for epoch in range(3) for name in (f"picture{epoch}", f"step{4 * epoch + 4}", f"whole{4 * epoch + 4}")
+    ]
+    assert sorted(path.name for path in out.iterdir()) == sorted(expected)
+    assert [(out / f"picture{epoch}").read_text() for epoch in range(3)] == ["2", "2", "3"]
+
+
+FAILS_IN_VALIDATION = """
+import os, sys, paceline, torch
+
+def append(name):
+    with open(name, "a") as file:
+        file.write(str(epoch))
+
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+loader = torch.utils.data.DataLoader(torch.ones(8, 2), 4)
+paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+for epoch in range(4):
+    append("starts")
+    for batch in loader:
+        model(batch).mean().backward()
+        optimizer.step()
+        append("batches")
+    if epoch == 1 and sys.argv[1] == "fails":
+        for name in "starts", "batches", "rows":  # A real epoch takes longer than a tick of the disk's clock.
+            os.utime(name, (1, 1))
+        raise RuntimeError("out of luck")
+    append("rows")
+"""
+
+
+def test_each_epoch_has_its_rows_once_after_a_failed_validation(tmp_path):
+    (tmp_path / "train.py").write_text(FAILS_IN_VALIDATION)
+    assert "out of luck" in run_script("train.py", "fails", options=["-n", 1], cwd=tmp_path).stderr
+    resumed = run_script("train.py", "works", options=["-n", 1, "--resume", "latest"], cwd=tmp_path)
+    assert resumed.returncode == 0 and not list(tmp_path.glob("*.old*")), resumed.stderr
+    assert [(tmp_path / name).read_text() for name in ("starts", "batches", "rows")] == ["0123", "00112233", "0123"]

@@ -15,6 +15,7 @@ import torch
 from paceline._adapters import accelerator
 from paceline._base import environment, saved_folders
 from paceline._base.environment import Settings
+from paceline._base.saved_in_audits import AuditFiles
 from paceline._patches import claims, old_files
 from paceline._base import saving
 from paceline._patches.files import SharedFiles
@@ -26,17 +27,24 @@ def write(text, path):
     pathlib.Path(path).write_text(text)
 
 
-def worker(folder, board, epoch=lambda: 0, is_behind=False, is_trained=False, **options):
+def worker(folder, board, epoch=lambda: 0, is_behind=False, is_trained=False, audits=lambda: False, **options):
     rank = int(not board.is_main)
     settings = Settings(**{"folder": str(folder), "rank": rank, "local": rank} | options)
     return SharedFiles(
-        settings, lambda: board, lambda: (LoopPosition(epoch(), AFTER_LOOP), is_behind), lambda: is_trained
+        settings,
+        lambda: board,
+        lambda: (LoopPosition(epoch(), AFTER_LOOP), is_behind),
+        lambda: is_trained,
+        AuditFiles(audits),
     )
 
 
 def start(folder, **options):
     """Returns new processes of the main worker and of another one."""
-    old_files.of_worker.cache_clear()
+    old_files.of_run.cache_clear()
+    old_files.of_run(str(folder)).process_start = 2 * 10**9
+    for path in folder.iterdir():
+        os.utime(path, (1, 1))
     words = memoryview(bytearray(StatusBoard.BYTES)).cast("q")
     return [worker(folder, StatusBoard(words, is_main), **options) for is_main in (True, False)]
 
@@ -141,6 +149,19 @@ def test_a_claim_binds_neither_another_run_nor_a_former_main_machine(tmp_path, m
     assert path.read_text() == "new"
 
 
+def test_a_machine_that_mounts_the_disk_without_attributes_sees_the_claim(tmp_path, machine, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOTSUP, "not supported")
+
+    machine("a", True).save(write, "main", shared := tmp_path / "disk/shared")
+    write("earlier", own := tmp_path / "disk/own")
+    monkeypatch.setattr(os, "getxattr", refuse)
+    other = machine("b", False)
+    for path in shared, own:
+        other.save(write, "other", path)
+    assert [shared.read_text(), own.read_text()] == ["main", "other"]
+
+
 def test_two_hosts_may_have_one_name(tmp_path, machine):
     path = tmp_path / "disk/model"
     for number, text in enumerate(["main", "other"]):
@@ -207,12 +228,19 @@ def test_a_file_that_is_open_for_a_save_stays_whole_until_the_new_one_is(tmp_pat
     assert [torch.load(inode_of_a_reader), torch.load(path)] == ["old", "new"]
 
 
-def test_a_resumed_script_that_opens_its_best_model_keeps_the_older_one(tmp_path):
-    torch.save("best", path := tmp_path / "model")
-    main, _ = start(tmp_path, is_resumed=True)
+def test_a_restarted_script_that_opens_its_best_model_keeps_the_older_one(tmp_path):
+    start(tmp_path)[0].save(torch.save, "best", path := tmp_path / "model")
+    main, _ = start(tmp_path, starts_late=True)
     with main.open(open, path, "wb") as file:
         main.save(torch.save, "worse", file)
     assert [torch.load(path), torch.load(tmp_path / "model.old1")] == ["worse", "best"]
+
+
+@pytest.mark.parametrize("options", [{}, {"is_resumed": True, "run_is_resumed": True}])
+def test_a_path_that_was_not_saved_gets_pythons_own_file(tmp_path, options):
+    write("old", path := tmp_path / "log")
+    with start(tmp_path, **options)[0].open(open, path, "wb") as file:
+        assert type(file.raw) is io.FileIO and not path.read_text()
 
 
 @pytest.mark.parametrize("is_saved", [False, True])
@@ -268,7 +296,7 @@ def test_an_open_file_keeps_all_that_the_script_writes_into_it(tmp_path):
         assert path.read_bytes() == alone.getvalue()
 
 
-@pytest.mark.parametrize("options", [{}, {"is_resumed": True}, {"rank": 2, "local": 2, "is_main": True}, {"rank": 2}])
+@pytest.mark.parametrize("options", [{}, {"starts_late": True}, {"rank": 2, "local": 2, "is_main": True}, {"rank": 2}])
 def test_a_script_that_has_lost_its_variables_keeps_the_file_that_it_replaces(tmp_path, caplog, options):
     write("best", path := tmp_path / "model")
     main, other = start(tmp_path, **options)
@@ -281,7 +309,7 @@ def test_a_script_that_has_lost_its_variables_keeps_the_file_that_it_replaces(tm
 @pytest.mark.parametrize("old, is_behind", [("", False), ("", True), ("best", False)])
 def test_a_file_that_the_script_has_open_gets_the_model(tmp_path, old, is_behind):
     write(old, path := tmp_path / "model")
-    main, _ = start(tmp_path, is_resumed=True, is_behind=is_behind)
+    main, _ = start(tmp_path, starts_late=True, is_behind=is_behind)
     with open(path) as file:
         main.save(write, "new", path)
         assert file.read() == "new"
@@ -331,6 +359,24 @@ def test_a_main_worker_that_is_behind_saves_a_result_unless_it_has_its_initial_w
     assert [path.read_text().split("\0")[1] for path in tmp_path.glob("saved-files/*")] == [kind]
 
 
+def test_an_audit_replaces_no_file_and_leaves_only_those_that_a_real_step_saves(tmp_path):
+    (folder := tmp_path / "out").mkdir()
+    write("older", folder / "older")
+    is_auditing = True
+    main, other = start(tmp_path, audits=lambda: is_auditing)
+    for name in ["older", "extra", "main", "other"] * 2:
+        other.save(write, "audit", folder / "tmp")
+        other.move(os.replace, folder / "tmp", folder / name)
+        assert (folder / name).read_text()
+    is_auditing = False
+    main.save(write, "main", folder / "main")
+    other.save(write, "other", folder / "other")
+    other.audits.remove()
+    assert {path.name: path.read_text() for path in folder.iterdir()} == {
+        name: name for name in ("older", "main", "other")
+    }
+
+
 def test_a_saved_file_has_the_bytes_that_it_has_alone(tmp_path):
     torch.save(1, path := tmp_path / "model.pt")
     alone = path.read_bytes()
@@ -372,24 +418,24 @@ def test_a_new_main_worker_keeps_the_best_file_even_if_it_has_saved_there_before
     monkeypatch.setattr(Settings, "is_main_now", False)
     other.save(write, "early", path)
     write("best", path)
+    os.utime(path, (3, 3))
     monkeypatch.setattr(Settings, "is_main_now", True)
     other.save(write, "worse", path)
     assert [kept.read_text() for kept in sorted(tmp_path.glob("model*"))] == ["worse", "best"]
 
 
-def test_restarts_keep_a_bounded_number_of_renamed_files(tmp_path, monkeypatch):
-    monkeypatch.setattr(saving, "is_alive", lambda _: False)
+def test_restarts_keep_a_bounded_number_of_renamed_files(tmp_path):
     for number in range(8):
-        main, _ = start(tmp_path)
+        main, _ = start(tmp_path, starts_late=number > 0)
         for text in "early", str(number):
             main.save(write, text, tmp_path / "tmp")
             main.move(os.replace, tmp_path / "tmp", tmp_path / "model")
     assert [kept.read_text() for kept in sorted(tmp_path.glob("model*"))] == list("701236")
 
 
-def test_a_resumed_script_keeps_the_best_file_that_it_removes_first(tmp_path):
-    write("best", best := tmp_path / "best.pt")
-    main, _ = start(tmp_path, is_resumed=True)
+def test_a_restarted_script_keeps_the_best_file_that_it_removes_first(tmp_path):
+    start(tmp_path)[0].save(write, "best", best := tmp_path / "best.pt")
+    main, _ = start(tmp_path, starts_late=True)
     main.save(write, "worse", tmp_path / "last.pt")
     main.remove(os.unlink, best)
     main.copy(os.link, tmp_path / "last.pt", best)

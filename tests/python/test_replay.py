@@ -1,5 +1,6 @@
 """A replayed epoch changes no existing file, and the code around it still works."""
 
+import math
 import os
 import pathlib
 
@@ -7,7 +8,9 @@ import numpy as np
 import pytest
 import torch
 from paceline._base.environment import Settings
+from paceline._base.saved_in_audits import AuditFiles
 from paceline._base.saving import LoopPosition, StatusBoard
+from paceline._patches import old_files
 from paceline._patches.files import SharedFiles
 from paceline._patches.replay import HeldFiles
 
@@ -21,9 +24,12 @@ def contents():
 @pytest.fixture
 def shared(tmp_path):
     (tmp_path / "run").mkdir()
+    old_files.of_run.cache_clear()
     board = StatusBoard(memoryview(bytearray(StatusBoard.BYTES)).cast("q"), True)
     settings = Settings(folder=str(tmp_path / "run"), is_resumed=True)
-    return SharedFiles(settings, lambda: board, lambda: (LoopPosition(0, 0), False), lambda: True)
+    return SharedFiles(
+        settings, lambda: board, lambda: (LoopPosition(0, 0), False), lambda: True, AuditFiles(lambda: False)
+    )
 
 
 @pytest.fixture
@@ -34,9 +40,11 @@ def held(tmp_path, monkeypatch, shared):
     LOG.write_text("1")
     os.utime(LOG, (1, 1))
     files = HeldFiles(Settings(folder=str(tmp_path / "run"), is_resumed=True), shared)
+    shared.old.watch(since=2 * 10**9)
     files.begin_replayed_epoch()
     yield files
     files.close()
+    shared.old.close()
 
 
 def append():
@@ -86,8 +94,16 @@ def test_a_file_that_is_open_when_the_training_begins_belongs_to_the_training(he
 
 def test_a_script_without_further_epochs_writes_its_results(held):
     LOG.write_text("2")
-    held.release()
+    held.begin_training(math.inf)
     assert contents() == {"log": "2", "log.old1": "1"}
+
+
+@pytest.mark.parametrize("loop_end, expected", [(10**9, "1"), (10**9 + 1, "10")])
+def test_a_row_counts_if_the_earlier_script_has_not_written_the_file_after_its_last_loop(held, loop_end, expected):
+    append()
+    held.begin_training(loop_end)
+    held.close()
+    assert contents() == {"log": expected}
 
 
 def test_a_new_file_is_whole_and_a_removed_one_is_kept(held):

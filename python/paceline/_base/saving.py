@@ -61,15 +61,17 @@ def is_draft(path: str) -> bool:
     return pathlib.Path(path).parent.name.startswith(_DRAFT_PREFIX)
 
 
-def write(obj: object, path: pathlib.Path, replaces: bool = True) -> None:
-    """Writes a file whole or not at all."""
+def write(obj: object, path: pathlib.Path, replaces: bool = True) -> object:
+    """Writes a file whole or not at all. Returns its identity."""
     with draft(path) as part:
         torch.serialization.save(obj, part)  # `files` has wrapped torch.save.
+        written = identity(part)
         if replaces:
             replace(part, path)
         else:
             with contextlib.suppress(OSError):  # The main worker was first, or the file system has no links.
                 link(part, path)
+    return written
 
 
 def copy(source: str, target: str) -> None:
@@ -176,22 +178,24 @@ class StatusBoard:
         if self.is_main:
             self.words[3] += 1
 
-    def save(self, obj: object, path: pathlib.Path, position: LoopPosition, is_behind: bool = False) -> None:
+    def save(self, obj: object, path: pathlib.Path, position: LoopPosition, is_behind: bool = False) -> object:
         """Afterwards the file has what the main worker has saved there up to this position.
 
         If there is no file, this worker writes one, unless it `is_behind` the run. Then its model is not that of this
-        position. On another machine than the main worker's it does nothing.
+        position. On another machine than the main worker's it does nothing. Returns the identity of such a file.
         """
         if self.words[0] == _ELSEWHERE or not (self.words[0] or self.expects_main):
-            return
+            return None
         name = os.path.realpath(path)
         stamp = self.stamp(name, position)
         if self.is_main and not is_behind:
             write(obj, path)
-            return self.publish_save(stamp)
+            self.publish_save(stamp)
+            return None
         self.await_save(name, position, stamp)
         if not is_behind and not path.exists() and path.parent.is_dir():
-            write(obj, path, replaces=False)
+            return write(obj, path, replaces=False)
+        return None
 
     def barrier(self, purpose: str, position: LoopPosition) -> None:
         """The other workers of the main worker's machine wait until it has reached or passed this point."""

@@ -2,15 +2,19 @@
 
 No worker knows which disks it shares, and each machine may mount a disk at another path. So the claim is stored with
 the file, as an extended attribute. A disk without such attributes gets a hidden folder beside the file instead.
+Another machine may mount a disk without its attributes, so a file that has the attribute gets the sticky bit too.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import json
 import os
 import pathlib
+import shutil
+import stat
 import time
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -56,14 +60,15 @@ class Claims:
         """Claims the path `name`. Call it before `file` moves there."""
         hosts = _Hosts.read(self._settings)
         claim = json.dumps([self._settings.run_id, self._machine, hosts.own_address]).encode()
-        try:
-            os.setxattr(file, _attribute(name), claim)
-        except OSError:
-            if hosts.is_alone:  # The folder would needlessly surprise a script that lists its files.
-                return
-            with contextlib.suppress(OSError):
-                _claim_file(name).parent.mkdir(exist_ok=True)
-                _claim_file(name).write_bytes(claim)
+        with contextlib.suppress(OSError):
+            try:
+                os.setxattr(file, _attribute(name), claim)
+            except OSError:
+                if not hosts.is_alone:  # The folder would needlessly surprise a script that lists its files.
+                    _claim_file(name).parent.mkdir(exist_ok=True)
+                    _claim_file(name).write_bytes(claim)
+            else:
+                os.chmod(file, os.stat(file).st_mode | (0 if hosts.is_alone else stat.S_ISVTX))
 
     def has(self, name: str) -> bool:
         """Says whether the main worker of this run has written the file from another host.
@@ -72,7 +77,13 @@ class Claims:
         replace the files on its own disk. Two hosts may have one name, so the address decides then.
         """
         try:
-            run_id, machine, address = json.loads(_read(name))
+            try:
+                claim = os.getxattr(name, _attribute(name))
+            except OSError as error:
+                if error.errno == errno.ENOTSUP and os.stat(name).st_mode & stat.S_ISVTX:
+                    return True  # Only a machine with another mount of this disk can have set the bit.
+                claim = _claim_file(name).read_bytes()
+            run_id, machine, address = json.loads(claim)
         except (OSError, ValueError):
             return False
         if run_id != self._settings.run_id:
@@ -87,7 +98,7 @@ def locked(*names: str) -> Iterator[None]:
         for folder in sorted({os.path.dirname(name) for name in names}):
             lock = os.path.join(folder, _LOCK)
             _acquire(lock)
-            stack.callback(_release, lock)
+            stack.callback(shutil.rmtree, lock, ignore_errors=True)
         yield
 
 
@@ -99,18 +110,6 @@ def _acquire(lock: str) -> None:
             with contextlib.suppress(FileExistsError):
                 return os.mkdir(lock)
             time.sleep(_POLL)
-
-
-def _release(lock: str) -> None:
-    with contextlib.suppress(OSError):
-        os.rmdir(lock)
-
-
-def _read(name: str) -> bytes:
-    try:
-        return os.getxattr(name, _attribute(name))
-    except OSError:
-        return _claim_file(name).read_bytes()
 
 
 def _attribute(name: str) -> str:

@@ -21,6 +21,7 @@ import re
 import shutil
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -29,6 +30,7 @@ import torch
 from paceline import _patches
 from paceline._base import saved_files, saved_folders, saving
 from paceline._base.environment import Settings
+from paceline._base.saved_in_audits import AuditFiles
 from paceline._patches import claims, late_truncation, old_files
 from paceline.errors import Refused
 
@@ -65,27 +67,27 @@ class SharedFiles:
         board: Callable[[], saving.StatusBoard | None],
         position: Callable[[], tuple[saving.LoopPosition, bool]],
         is_trained: Callable[[], bool],
+        audits: AuditFiles,
     ) -> None:
-        self._settings, self._is_trained = settings, is_trained
+        self._settings, self._is_trained, self.audits = settings, is_trained, audits
         self._folder, self._board, self._position = settings.folder_now, board, position
-        self._old = old_files.of_worker(settings)
-        self._claims = claims.Claims(settings)
-        self._process = os.getpid()
-        self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
+        self.old = old_files.of_run(settings.link or settings.folder)
+        self._main_since = functools.cache(time.time_ns)  # Time of the first save as a new main worker.
+        self._claims, self._process = claims.Claims(settings), os.getpid()
         self.wrap_file_operations: Callable[[], None] = lambda: None
         # Paths that the script has saved to, each with the identity of this worker's last file there.
-        self._known: dict[str, object] = {}
+        self.known: dict[str, object] = {}
 
     def install(self) -> None:
-        """Without other writers, no path is shared before it is saved.
-
-        So `os` and `shutil` stay as they are until then.
-        """
+        """Without other writers, no path is shared before it is saved. So `os` and `shutil` stay until then."""
+        settings = self._settings
+        if settings.run_is_resumed:
+            self.old.watch()
         _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
         self.wrap_file_operations = functools.cache(self._wrap_file_operations)
         _patches.WRITE_BYTES.wrap(pathlib.Path, "write_bytes", self.write_bytes)
-        if self._has_other_writers:  # The script may import these functions by their names.
-            self.wrap_file_operations()
+        if settings.locals > 1 or settings.run_is_resumed or settings.is_remote or settings.starts_late:
+            self.wrap_file_operations()  # The script may import these functions by their names.
 
     def _wrap_file_operations(self) -> None:
         wrappers: dict[str, _Function] = {
@@ -111,17 +113,19 @@ class SharedFiles:
         """A script may open a file for `torch.save`. That must not empty the file that other workers read."""
         if mode != "wb" or any(args) or any(kwargs.values()) or not name_of(file):
             return original(file, mode, buffering, *args, **kwargs)
-        raw = late_truncation.LateTruncation(os.fspath(file), mode, opener=self._open_unless_foreign)
         name = os.path.realpath(file)
-        is_own = self._is_own(name)
-        is_saved = name in self._known or self._marker(name).exists() or self._settings.is_resumed
-        if buffering and is_saved and os.stat(name).st_uid == os.geteuid():  # Only the owner may set a file's time.
+        is_own, opener = self._is_own(name), self._open_unless_foreign
+        is_saved = (name in self.known or self._is_claimed(name)) and not self._is_foreign(name)
+        if buffering and is_saved:
+            self.keep_older(name, may_link=False)
+            raw = late_truncation.LateTruncation(os.fspath(file), mode, opener=lambda p, f: opener(p, f & ~os.O_TRUNC))
             raw.delay()
+            opened: object = io.BufferedWriter(raw, max(buffering, io.DEFAULT_BUFFER_SIZE))
         else:
-            raw.truncate_now()
+            opened = original(file, mode, buffering, opener=opener)
         if is_own:
-            self._known[name] = saving.identity(name)
-        return io.BufferedWriter(raw, max(buffering, io.DEFAULT_BUFFER_SIZE)) if buffering else raw
+            self.known[name] = saving.identity(name)
+        return opened
 
     def _open_unless_foreign(self, path: str, flags: int) -> int:
         """Needs no lock: if the main worker saves after the check, the descriptor belongs to the replaced file."""
@@ -129,6 +133,8 @@ class SharedFiles:
         name = os.path.realpath(os.fsdecode(path))
         if self._is_foreign(name) and saving.has_content(name):
             _detach(descriptor)
+        elif flags & os.O_TRUNC:
+            os.ftruncate(descriptor, 0)
         return descriptor
 
     def save(self, original: _Function, obj: object, f: object, *args: object, **kwargs: object) -> None:
@@ -136,12 +142,10 @@ class SharedFiles:
         if name := name_of(f):
             name = _follow_own_links(name)
             self._write(name, name, lambda part: original(obj, part, *args, **kwargs))
-            return
-        if isinstance(f, io.BufferedWriter) and f.mode == "wb":
-            if name := name_of(f.name):
-                self._write_open(os.path.realpath(name), f, lambda: original(obj, f, *args, **kwargs))
-                return
-        original(obj, f, *args, **kwargs)
+        elif isinstance(f, io.BufferedWriter) and f.mode == "wb" and (name := name_of(f.name)):
+            self._write_open(os.path.realpath(name), f, lambda: original(obj, f, *args, **kwargs))
+        else:
+            original(obj, f, *args, **kwargs)
 
     def write_bytes(self, original: Callable[[pathlib.Path, bytes], int], path: pathlib.Path, data: bytes) -> int:
         """A script may save into a buffer once, and write these bytes to several files, such as its last and its best
@@ -182,24 +186,27 @@ class SharedFiles:
 
         A script may remove its best model before it links a new one there.
         """
-        name = name_of(path) if self._known else ""
-        if name and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
+        name = name_of(path) if self.known else ""
+        is_older = self.old.find(name) and not self.old.is_internal(name)
+        if name and (name in self.known or self._is_claimed(name) or is_older):
             with claims.locked(name), contextlib.suppress(FileNotFoundError):
                 if not self._is_foreign(name):
-                    self._old.keep(name)
+                    self.keep_older(name)
                     original(path, **kwargs)
         else:
             original(path, **kwargs)
 
-    def has_saved(self, name: str) -> bool:
-        return name in self._known
+    def keep_older(self, name: str, may_link: bool = True) -> None:
+        """A script that has joined, restarted or become the main one does not know the best loss so far either."""
+        settings = self._settings
+        since = self.old.process_start if settings.starts_late or settings.is_remote else 0
+        if not self._is_own(name):
+            self.old.keep(name, self._main_since() if settings.is_main_now and settings.rank else since, may_link)
 
     def _shared_names(self, src: object, dst: object) -> tuple[str, str]:
         """Returns both absolute paths if the script has saved to `src`. Otherwise they are empty."""
-        if not self._known:
-            return "", ""
-        source = name_of(src)
-        return (source, name_of(dst)) if source in self._known else ("", "")
+        source = name_of(src) if self.known else ""
+        return (source, name_of(dst)) if source in self.known else ("", "")
 
     def _as_follower(self) -> contextlib.AbstractContextManager[None]:
         """The main worker of another machine may move or remove a shared file at any time."""
@@ -207,13 +214,14 @@ class SharedFiles:
 
     def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
         """Other workers may have opened the same file. So the descriptor moves to a new file, which replaces it."""
-        is_intact = late_truncation.cancel(file)
+        if isinstance(file.raw, late_truncation.LateTruncation):
+            file.raw.opened_time = None
         descriptor = file.fileno()
         size = os.lseek(descriptor, 0, os.SEEK_CUR)
         if saving.is_draft(os.readlink(f"/proc/self/fd/{descriptor}")):  # `replay` holds this file back.
             write()
             return
-        if size and self._known.get(name) and saving.identity(descriptor) == saving.identity(name):
+        if size and self.known.get(name) and saving.identity(descriptor) == saving.identity(name):
             write()  # The script adds to the file that it has saved.
             return file.flush()
         start = pathlib.Path(f"/proc/self/fd/{descriptor}").read_bytes() if size else b""
@@ -225,8 +233,6 @@ class SharedFiles:
             write()
             file.flush()
 
-        if not is_intact:
-            self._old.warn_of_loss(name)
         _detach(descriptor)
         self._write(name, name, write_to)
 
@@ -235,7 +241,7 @@ class SharedFiles:
             if self._is_kept(name):
                 return
             if is_in_use(name):
-                self._old.keep(name, saving.copy)
+                self.keep_older(name, may_link=False)
                 self._claim(name, name)
                 write(name)
                 return self._note_written(name)
@@ -249,8 +255,9 @@ class SharedFiles:
                         self._publish(part, name)
 
     def _publish(self, source: str, name: str) -> None:
-        self._old.keep(name)
+        self.keep_older(name)
         self._claim(source, name)
+        self.audits.note(name, saving.identity(source))
         saving.replace(source, name)
         self._note_written(name)
 
@@ -259,15 +266,12 @@ class SharedFiles:
             self._claims.add(file, name)
 
     def _note_written(self, name: str) -> None:
-        self._known[name] = saving.identity(name)
-        self._old.note_written(name)
-        self._note_writer(name)
-
-    def _note_writer(self, name: str) -> None:
         """A main worker that is behind may have chosen its best model, and never save another.
 
         Only its initial weights are stale.
         """
+        self.known[name] = saving.identity(name)
+        self.old.settle(os.path.dirname(name))
         board, (_, is_behind) = self._board(), self._position()
         kind: saved_files.Kind
         if board and board.is_main:
@@ -285,7 +289,7 @@ class SharedFiles:
         board, (position, _) = self._board(), self._position()
         assert board
         self.wrap_file_operations()
-        self._known.setdefault(name, None)
+        self.known.setdefault(name, None)
         stamp = board.stamp(name, position)
         if leads := self._leads():
             with claims.locked(name), contextlib.suppress(OSError):
@@ -311,26 +315,21 @@ class SharedFiles:
 
     def _is_foreign(self, name: str) -> bool:
         """Says whether the path is the main worker's, and has no file of this worker."""
-        is_claimed = self._marker(name).exists() or self._claims.has(name)
-        return is_claimed and not self._is_own(name) and not self._leads()
+        return self._is_claimed(name) and not self._is_own(name) and not self._leads()
+
+    def _is_claimed(self, name: str) -> bool:
+        return self._marker(name).exists() or self._claims.has(name)
 
     def _is_own(self, name: str) -> bool:
         identity = saving.identity(name)
-        return identity is not None and identity == self._known.get(name)
-
-    def _is_like_known(self, name: str) -> bool:
-        """Says whether the file has the folder and the suffix of the newest path that the script has saved to."""
-        path, known = pathlib.Path(name), pathlib.Path(next(reversed(self._known)))
-        return path.exists() and (path.parent, path.suffix) == (known.parent, known.suffix)
+        return identity is not None and identity == self.known.get(name)
 
     def _is_kept(self, name: str) -> bool:
-        """A resumed script passes through the trained epochs with its initial weights, which must replace no older
-        file.
-        """
+        """An audit must replace no file, and neither must a script that passes through the trained epochs."""
         _, is_behind = self._position()
         if self._is_foreign(name):
             return os.path.exists(name)
-        return is_behind and not self._is_own(name) and saving.has_content(name)
+        return (is_behind or self.audits.is_open()) and not self._is_own(name) and saving.has_content(name)
 
     def _marker(self, name: str) -> pathlib.Path:
         return saving.marker(self._folder(), name)

@@ -1,112 +1,161 @@
-"""Keeps the files that a script replaces after a resume or a restart.
+"""Keeps an older file as `NAME.old1` before a resumed script, which has lost its variables, first changes it.
 
-Such a script has lost its variables, such as the best loss so far. So it would replace its best model by a worse one.
+An audit hook shows the changes, also those of a library that has taken `open` early. `_startup/sitecustomize.py` loads
+this module before the script's first line, so it imports only the standard library.
 """
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import filecmp
 import functools
+import logging
 import os
-import pathlib
+import re
+import sys
+import tempfile
+import threading
 import time
-from collections.abc import Callable
-
-from paceline._base import saving
-from paceline._base.environment import Settings
-from paceline._base.process import logger
+from collections.abc import Callable, Iterator
+from os import link, replace, unlink  # `files` wraps these later.
+from pathlib import Path
+from shutil import copyfile, copystat
+from typing import Any
 
 _COPIES = 5  # For each path. A further copy replaces the last one.
 _WARNINGS = 10
+_WARNING = "paceline: warning: the script has lost its variables, and changed %s. The older file is now %s%s"
+_MAX_UPDATED_BYTES = 2**28  # For the mode "r+", in which `numpy.memmap` opens a data set by default.
+_CACHES = "XDG_CACHE_HOME HF_HOME TORCH_HOME TORCH_EXTENSIONS_DIR TORCHINDUCTOR_CACHE_DIR TRITON_CACHE_DIR".split()
+_EVENTS = {"open", "os.truncate", "os.remove", "os.rename", "os.utime", "os.listdir", "os.scandir"}
 
 
 class OldFiles:
-    """Keeps one file at most for each path and process, and one more if that process becomes the main worker."""
+    """It needs no lock, so it works for all workers and machines of one disk. `folder` is the run's folder."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings, self._start_time = settings, time.time()
-        self._replaced: set[tuple[str, bool]] = set()
-        self._warnings = 0
+    def __init__(self, folder: str) -> None:
+        self._folder, self._warnings, self.process_start = folder, 0, time.time_ns()
+        self._since = 0  # Time before which a file is older, in nanoseconds. With 0 the hook is off.
+        self._kept: set[tuple[str, int, int]] = set()
+        self._unsettled: dict[str, list[tuple[str, int, str]]] = {}  # By folder: a file, its `st_ctime_ns`, its copy.
+        self.paused_threads: list[int] = []
+        self.on_append: Callable[[str], object] = lambda _: None
+        atexit.register(self.close)
 
-    def may_find_some(self) -> bool:
-        """Says whether this process may meet the files of an earlier one."""
-        return self._settings.is_resumed or self._settings.is_remote or self._worker_marker().exists()
-
-    def keep(self, name: str, duplicate: Callable[[str, str], object] = saving.link) -> None:
-        """Call it before the script replaces this file.
-
-        A write in place would also change a link, so it needs a copy.
-        """
-        if not self._is_at_risk(name) or not saving.has_content(name) or self._has_living_writer(name):
-            return
-        copies = [pathlib.Path(f"{name}.old{number}") for number in range(1, _COPIES + 1)]
-        copy = next((path for path in copies if not path.exists()), copies[-1])
-        with saving.draft(copy) as part:
-            try:
-                duplicate(name, part)
-            except OSError:  # The file system has no links.
-                saving.copy(name, part)
-            saving.replace(part, copy)
-        self._warn(
-            f"the script replaces {name}, but has lost variables such as its best loss. "
-            f"The older file is now {copy.name}"
-        )
-
-    def warn_of_loss(self, name: str) -> None:
-        """The script has emptied this file by writing to it."""
-        if self._is_at_risk(name):
-            self._warn(
-                f"the script has written to {name} before torch.save, so the run cannot keep an older file there. "
-                "Give torch.save the path"
-            )
-
-    def note_written(self, name: str) -> None:
+    def watch(self, since: int = 0) -> None:
+        """By default, a file is older if it was written before this machine has entered the run."""
+        if not self._since:
+            sys.addaudithook(lambda event, args, known=_EVENTS: event in known and self._on_event(event, *args))
         with contextlib.suppress(OSError):
-            self._writer_marker(name).write_text(f"{os.getpid()} {saving.identity(name)}")
+            since = since or os.stat(f"{self._folder}/config.toml").st_mtime_ns
+        self._since = since or self.process_start
 
-    def _is_at_risk(self, name: str) -> bool:
-        """A machine that has joined does not know whether the run was resumed.
+    def close(self) -> None:
+        self._since = 0
+        self.settle()
 
-        So it keeps the files that it has found.
-        """
-        settings = self._settings
-        is_new_main = settings.is_main_now and settings.rank != 0
-        is_first = (name, is_new_main) not in self._replaced
-        self._replaced.add((name, is_new_main))
-        identity = saving.identity(name) if settings.is_remote else None
-        was_found = identity is not None and identity[1] < self._start_time * 1e9
-        return is_first and (self._is_restarted or settings.is_resumed or is_new_main or was_found)
-
-    @functools.cached_property
-    def _is_restarted(self) -> bool:
-        """Whether an earlier process of this worker has saved a file."""
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """The block's file operations are not the script's."""
+        self.paused_threads.append(threading.get_ident())
         try:
-            self._worker_marker().touch(exist_ok=False)
-        except OSError as error:
-            return isinstance(error, FileExistsError)
-        return False
+            yield
+        finally:
+            self.paused_threads.remove(threading.get_ident())
 
-    def _worker_marker(self) -> pathlib.Path:
-        return saving.marker(self._settings.folder_now(), f"worker {self._settings.rank}")
+    def _on_event(self, event: str, path: Any, *args: Any) -> None:
+        flags = args[1] if event == "open" else os.O_APPEND if event == "os.utime" else os.O_TRUNC
+        if not (self._since and flags & (os.O_ACCMODE | os.O_TRUNC | os.O_APPEND)) or flags & os.O_EXCL:
+            return
+        caller = sys._getframe(1).f_back  # The import system writes `__pycache__`.
+        if threading.get_ident() in self.paused_threads or (caller and "<frozen import" in caller.f_code.co_filename):
+            return
+        path = args[0] if event == "os.rename" else path or "."  # The source stays an older file under its new name.
+        if isinstance(path, int) or (event in ("os.remove", "os.rename") and (args[-1] != -1 or os.path.islink(path))):
+            return
+        name = os.path.realpath(os.fsdecode(path))
+        if event in ("os.listdir", "os.scandir"):
+            self.settle(name)
+        elif (found := self.find(name)) and not self.is_internal(name):
+            if flags & os.O_APPEND and not flags & os.O_TRUNC:
+                self.mark(name)
+                self.on_append(name)
+            elif flags & os.O_TRUNC or found.st_size <= _MAX_UPDATED_BYTES:
+                self.keep(name)
 
-    def _writer_marker(self, name: str) -> pathlib.Path:
-        return saving.marker(self._settings.folder_now(), f"writer of {name}")
+    def is_internal(self, name: str) -> bool:
+        """Libraries have their files in the declared caches, and in the hidden folders of the user's home."""
+        home, here = os.path.realpath(os.path.expanduser("~")), Path(os.path.realpath("/proc/self/cwd"))
+        caches = [*filter(None, map(os.environ.get, _CACHES)), *re.findall(rf"^{re.escape(home)}/\.[^/]+/", name)]
+        folders = [cache for cache in map(os.path.realpath, caches) if not here.is_relative_to(cache)]
+        return any(map(Path(name).is_relative_to, [*folders, os.path.realpath(self._folder)]))
 
-    def _has_living_writer(self, name: str) -> bool:
-        """Another worker of this machine may have come to the same line first."""
-        with contextlib.suppress(OSError, ValueError):
-            process, identity = self._writer_marker(name).read_text().split(" ", 1)
-            return identity == str(saving.identity(name)) and saving.is_alive(int(process))
-        return False
+    def find(self, name: str, since: int = 0) -> os.stat_result | None:
+        """Returns the status of an older file. An empty one, such as a lock, has nothing to keep."""
+        with contextlib.suppress(OSError):
+            if (found := os.stat(name)).st_size and os.path.isfile(name) and not re.search(r"\.old\d$", name):
+                return found if found.st_mtime_ns < max(since, self._since) or self._marker(found).exists() else None
+        return None
 
-    def _warn(self, text: str) -> None:
-        self._warnings += 1
-        if self._warnings <= _WARNINGS:
-            logger.warning(
-                "paceline: warning: %s%s",
-                text,
-                ". Further files get no such message" if self._warnings == _WARNINGS else "",
-            )
+    def mark(self, name: str) -> None:
+        """The file stays an older one for the workers of this machine, although it gets a new time."""
+        with self.paused(), contextlib.suppress(OSError):
+            (marker := self._marker(os.stat(name))).parent.mkdir(exist_ok=True)
+            marker.touch()
+
+    def _marker(self, found: os.stat_result) -> Path:
+        return Path(self._folder, "main-worker.files", f"older-{found.st_dev}-{found.st_ino}")
+
+    def keep(self, name: str, since: int = 0, may_link: bool = False) -> None:
+        """Call it before the file changes. A link will do if another file takes its place."""
+        found, folder = self.find(name, since), os.path.dirname(name)
+        if not found or (name, found.st_ino, found.st_mtime_ns) in self._kept or not os.access(folder, os.W_OK):
+            return
+        with self.paused(), tempfile.TemporaryDirectory(".part", ".paceline-", folder) as private:
+            draft = os.path.join(private, "copy")
+            with contextlib.suppress(FileNotFoundError):  # Another worker may keep the file meanwhile, and change it.
+                if not (may_link and _try_link(name, draft)):
+                    copystat(name, copyfile(name, draft))
+                if self.find(name, since) and (copy := _publish(draft, name)):
+                    self._unsettled.setdefault(folder, []).append((name, found.st_ctime_ns, copy))
+                unlink(self._marker(found))
+        self._kept.add((name, found.st_ino, found.st_mtime_ns))
+
+    def settle(self, folder: str = "") -> None:
+        """Names the new copies. It drops those whose file has the same bytes again, such as an unpacked data set."""
+        folders = [folder] if folder else list(self._unsettled)
+        for name, changed, copy in [entry for one in folders for entry in self._unsettled.pop(one, [])]:
+            with self.paused(), contextlib.suppress(OSError):
+                is_written = os.stat(name).st_ctime_ns != changed and not os.path.samefile(name, copy)
+                if is_written and filecmp.cmp(name, copy, shallow=False):
+                    self.mark(name)
+                    unlink(copy)
+                    continue
+            self._warnings += 1
+            if self._warnings <= _WARNINGS:
+                end = ". Further files get no such message" if self._warnings == _WARNINGS else ""
+                logging.getLogger("paceline").warning(_WARNING, name, os.path.basename(copy), end)
 
 
-of_worker = functools.cache(OldFiles)
+def _publish(draft: str, name: str) -> str:
+    """Returns the copy's name, or an empty string if another worker or an earlier resume has kept these bytes."""
+    for copy in (f"{name}.old{number}" for number in range(1, _COPIES + 1)):
+        if _try_link(draft, copy):
+            return copy
+        if not os.path.exists(copy):  # The file system has no links.
+            break
+        if os.path.samefile(draft, copy) or filecmp.cmp(draft, copy, shallow=False):
+            return ""
+    replace(draft, copy)
+    return copy
+
+
+def _try_link(source: str, target: str) -> bool:
+    with contextlib.suppress(OSError):
+        link(source, target)
+        return True
+    return False
+
+
+of_run = functools.cache(OldFiles)

@@ -15,14 +15,13 @@ import io
 import os
 import sys
 import threading
-import time
 from collections.abc import Callable
-from typing import Any, TextIO
+from typing import TextIO
 
 from paceline import _patches
 from paceline._base import saving
 from paceline._base.environment import Settings
-from paceline._patches import files, old_files
+from paceline._patches import files
 
 _Function = Callable[..., object]
 
@@ -61,8 +60,9 @@ class _Shadow:
     """A private file that takes the script's writes in place of an existing one."""
 
     path: str
-    original: object  # Identity of the existing file. The shadow is void once somebody has changed that file.
+    original: tuple[int, int]  # Identity of the existing file. The shadow is void once somebody has changed that file.
     cleanup: contextlib.ExitStack
+    has_only_appends: bool = True
 
 
 class HeldFiles:
@@ -72,49 +72,46 @@ class HeldFiles:
     """
 
     def __init__(self, settings: Settings, shared: files.SharedFiles) -> None:
-        self._settings, self._shared, self._old = settings, shared, old_files.of_worker(settings)
-        self._process, self._start_time = os.getpid(), time.time()
-        self._is_holding = False
+        self._settings, self._shared, self._old = settings, shared, shared.old
+        self._process, self._is_holding = os.getpid(), False
         self._shadows: dict[str, _Shadow] = {}
         self._created: set[str] = set()
-        self._patches: contextlib.ExitStack | None = None
+        self._patches = contextlib.ExitStack()
 
     def begin_replayed_epoch(self) -> None:
         for name, shadow in list(self._shadows.items()):
             if not files.is_in_use(shadow.path):
                 self._drop(name)
-        self._patches = self._patches or self._install()
+        if not self._is_holding:
+            self._install()
         self._is_holding = True
 
-    def begin_training(self) -> None:
-        """A file that is still open belongs to this epoch.
+    def begin_training(self, unwritten_since: float = 0) -> None:
+        """Releases the files that are still open, and those that nobody has written since that time in nanoseconds.
 
         The other shadows stay readable until `close`, because the script may have written this epoch's data there.
         """
         self._is_holding = False
         for name, shadow in list(self._shadows.items()):
-            if files.is_in_use(shadow.path):
+            if files.is_in_use(shadow.path) or shadow.original[1] < unwritten_since:
                 self._release(name)
-
-    def release(self) -> None:
-        for name in list(self._shadows):
-            self._release(name)
 
     def close(self) -> None:
         self._is_holding = False
         for name in list(self._shadows):
             self._drop(name)
-        if self._patches:
-            self._patches.close()
-        self._patches = None
+        self._patches.close()
+        self._old.settle()
 
     def _release(self, name: str) -> None:
         shadow = self._shadows[name]
         if self._settings.is_main_now or saving.identity(name) == shadow.original:
-            self._old.keep(name)
-            with contextlib.suppress(FileNotFoundError):  # The script has removed the folder.
+            if shadow.has_only_appends:
+                self._old.mark(shadow.path)
+            else:
+                self._old.keep(name, may_link=True)
+            with self._old.paused(), contextlib.suppress(FileNotFoundError):  # The script has removed the folder.
                 saving.replace(shadow.path, name)
-            self._old.note_written(name)
         self._drop(name)
 
     def _drop(self, name: str) -> None:
@@ -122,96 +119,58 @@ class HeldFiles:
 
     # ---- the script's file operations ----
 
-    def _install(self) -> contextlib.ExitStack:
+    def _install(self) -> None:
         self._shared.wrap_file_operations()  # These patches stay, so they must lie below the temporary ones.
-        sys.addaudithook(self._keep_if_missed)
-        patches = contextlib.ExitStack()
+        if self._settings.starts_late and self._settings.is_main_now:  # A restart is like a resume.
+            self._old.watch(self._old.process_start)
         for owner in (builtins, io):
-            patches.callback(_patches.OPEN.wrap(owner, "open", self._open))
-        wrappers: dict[str, _Function] = {
-            "rename": self._move,
-            "replace": self._move,
-            "remove": self._remove,
-            "unlink": self._remove,
-        }
-        for name, wrapper in wrappers.items():
-            patches.callback(_patches.FILES.wrap(os, name, wrapper))
-        return patches
+            self._patches.callback(_patches.OPEN.wrap(owner, "open", self._open))
+        for name in ("rename", "replace"):
+            self._patches.callback(_patches.FILES.wrap(os, name, self._move))
 
     def _open(self, original: _Function, file: object, mode: str = "r", *args: object, **kwargs: object) -> object:
-        name = "" if kwargs.get("opener") else _real_name(file)
-        if set(mode).isdisjoint("wax+"):
-            path = self._shadow_of(name)
-        elif self._holds(name):
-            path = self._shadow_of(name) or self._new_shadow(name, is_emptied="w" in mode)
-        else:
-            path = ""
-        if path:  # The file object keeps the script's name.
-            kwargs["opener"] = lambda _, flags: os.open(path, flags)
-        return original(file, mode, *args, **kwargs)
-
-    def _keep_if_missed(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """A library may have taken `open` before the patch, as `numpy.savetxt` has. A copy saves the file then."""
-        if self._is_holding and event == "open" and arguments[2] & os.O_TRUNC:
-            name = _real_name(arguments[0])
-            if self._holds(name) and self._is_older(name) and not _is_called_by_patch():
-                self._old.keep(name, saving.copy)
+        name = "" if kwargs.get("opener") or threading.get_ident() in self._old.paused_threads else _real_name(file)
+        path = self._shadow_of(name) if set(mode).isdisjoint("wax+") else self._shadow_for(name, mode)
+        if not path:
+            return original(file, mode, *args, **kwargs)
+        with self._old.paused():  # The file object keeps the script's name, but that file does not change.
+            return original(file, mode, *args, **kwargs | {"opener": lambda _, flags: os.open(path, flags)})
 
     def _move(self, original: _Function, src: str, dst: str, **kwargs: object) -> object:
-        source, name = _real_name(src), _real_name(dst)
-        if kwargs or not source or os.path.islink(src) or self._shared.has_saved(source) or not self._holds(name):
+        source = _real_name(src)
+        if kwargs or not source or os.path.islink(src) or source in self._shared.known or not self._is_holding:
             return original(src, dst, **kwargs)
         own = self._shadow_of(source)
-        if not own and self._is_older(source):  # A dropped shadow would take that file with it.
-            self._old.keep(name)
-        elif shadow := self._shadow_of(name) or self._new_shadow(name, is_emptied=True):
+        # A dropped shadow would take an older source with it.
+        if (own or not self._old.find(source)) and (shadow := self._shadow_for(_real_name(dst), "w")):
             return saving.replace(own or source, shadow)
         return original(own or src, dst)
-
-    def _remove(self, original: _Function, path: str, **kwargs: object) -> object:
-        """The file must disappear, because a script may remove files until few enough are left."""
-        name = "" if kwargs or os.path.islink(path) else _real_name(path)
-        if self._holds(name) and self._is_older(name):
-            self._old.keep(name)
-        return original(path, **kwargs)
-
-    def _holds(self, name: str) -> bool:
-        """Other threads and processes belong to libraries, which know nothing of epochs."""
-        is_script = os.getpid() == self._process and threading.current_thread() is threading.main_thread()
-        is_internal = name.startswith(os.path.realpath(self._settings.folder_now()) + os.sep)
-        return self._is_holding and is_script and bool(name) and not is_internal
-
-    def _is_older(self, name: str) -> bool:
-        """Says whether the file is from before this process."""
-        identity = saving.identity(name)
-        return identity is not None and identity[1] < self._start_time * 1e9
 
     def _shadow_of(self, name: str) -> str:
         shadow = self._shadows.get(name)
         is_valid = shadow and shadow.original == saving.identity(name) and os.path.exists(shadow.path)
         return shadow.path if shadow and is_valid else ""
 
-    def _new_shadow(self, name: str, is_emptied: bool) -> str:
-        """Returns an empty string if the script may write to the file itself."""
-        if not saving.has_content(name):
-            self._created.add(name)
-        if name in self._created or files.is_in_use(name):
+    def _shadow_for(self, name: str, mode: str) -> str:
+        """Returns an empty string if the script may write to the file itself, as libraries do in other threads."""
+        is_script = os.getpid() == self._process and threading.current_thread() is threading.main_thread()
+        if not (self._is_holding and is_script and name) or self._old.is_internal(name):
             return ""
-        if name in self._shadows:
-            self._drop(name)
-        cleanup = contextlib.ExitStack()
-        path = cleanup.enter_context(saving.draft(name))
-        self._shadows[name] = _Shadow(path, saving.identity(name), cleanup)
-        if is_emptied:
-            os.close(os.open(path, os.O_CREAT, os.stat(name).st_mode))
-        else:
-            saving.copy(name, path)
-        return path
-
-
-def _is_called_by_patch() -> bool:
-    """Says whether the event of an audit hook comes from the `open` of this package."""
-    return sys._getframe(2).f_globals.get("__package__") == __package__
+        if not self._shadow_of(name):
+            if not saving.has_content(name):
+                self._created.add(name)
+            if name in self._created or files.is_in_use(name) or not (original := saving.identity(name)):
+                return ""
+            if name in self._shadows:
+                self._drop(name)
+            cleanup = contextlib.ExitStack()
+            self._shadows[name] = _Shadow(path := cleanup.enter_context(saving.draft(name)), original, cleanup)
+            if "w" in mode:
+                os.close(os.open(path, os.O_CREAT, os.stat(name).st_mode))
+            else:
+                saving.copy(name, path)
+        self._shadows[name].has_only_appends &= "a" in mode
+        return self._shadows[name].path
 
 
 def _real_name(path: object) -> str:

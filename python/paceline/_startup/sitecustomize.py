@@ -114,6 +114,21 @@ def _advise_torchrun_env(
         )
 
 
+def _keep_old_files(text: str) -> None:
+    """A resumed script may overwrite its log before any import. The package needs PyTorch, so this loads one file."""
+    try:
+        settings = json.loads(text)
+    except ValueError:  # The package reports it.
+        return
+    if isinstance(settings, dict) and settings.get("run_is_resumed"):
+        path = os.path.join(os.path.dirname(os.path.dirname(__file__)), "_patches", "old_files.py")
+        spec = importlib.util.spec_from_file_location("paceline._patches.old_files", path)
+        assert spec and spec.loader
+        module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(module)
+        module.of_run(settings.get("link") or settings["folder"]).watch()
+
+
 def _run_hidden_file() -> None:
     """This file hides the user's own sitecustomize."""
     sys.path[:] = [folder for folder in sys.path if folder != os.path.dirname(__file__)]
@@ -133,3 +148,4 @@ if __name__ == "sitecustomize":
             sys.meta_path.insert(0, _Finder())
             # This is the entry EXCEPTHOOK of `_patches`.
             sys.excepthook = functools.partial(_advise_torchrun_env, sys.excepthook)
+            _keep_old_files(os.environ["PACELINE_WORKER"])

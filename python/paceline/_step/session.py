@@ -39,6 +39,7 @@ from paceline._base import environment, process, saving, watchdog
 from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
+from paceline._base.saved_in_audits import AuditFiles
 from paceline._data import sources
 from paceline._data.division import Iteration
 from paceline._data.iterables import RowStream
@@ -706,7 +707,9 @@ def current() -> Session:
     session = Session(environment.settings, connect_process)
     replay_files = replay.HeldFiles(environment.settings, shared_files())
     session.succession = Succession(environment.settings, lambda: session.cursor, lambda: session.counters.tracker)
-    session.process_watchers += [session.succession, ReplayWatch(lambda: session.cursor, replay_files)]
+    replay_watch = ReplayWatch(lambda: session.cursor, replay_files, lambda: session.setup.has_own_loop)
+    shared_files().old.on_append = replay_watch.note_append
+    session.process_watchers += [session.succession, replay_watch]
     return session
 
 
@@ -724,7 +727,14 @@ def shared_files() -> files.SharedFiles:
     def is_trained() -> bool:
         return current().has_joined and bool(current().replica.trained_sample())
 
+    def is_in_audit() -> bool:
+        window = current().window
+        return window is not None and window.is_dry_run and not settings.is_main_now
+
     assert environment.settings
+    settings, audits = environment.settings, AuditFiles(is_in_audit)
+    # A new main worker has the only files of its machine.
+    process.at_exit(lambda _: None if settings.is_main_now else audits.remove())
     return files.SharedFiles(
-        environment.settings, saving.board, lambda: (current().position, current().cursor.is_behind), is_trained
+        settings, saving.board, lambda: (current().position, current().cursor.is_behind), is_trained, audits
     )
