@@ -16,6 +16,7 @@ _ADDED_VARIABLES = re.compile(r"PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_MODE")
 # These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those
 # counts.
 _PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
+_OLDER = re.compile(r"\.old\d$")
 _PROCESS_ENTRIES = re.compile(
     r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$"
 )
@@ -177,6 +178,8 @@ def _compare_files(case, alone, shared):
         for known in (name, *copies):
             found.pop(known, None)
     for name in found:
+        if case.restarts_a_script and _OLDER.search(name):  # The run keeps a file that the script removes.
+            continue
         # If Lightning saves during a stop, the resumed run saves that step again under another name, and deletes only
         # its own file.
         if not (case.resumes and re.search(rf"step={shared.summary['ledger']['before']}(-v1)?\.ckpt$", name)):
@@ -195,11 +198,12 @@ def saved_files(outcome):
 def _load(path):
     if not path.stat().st_size:
         return "an empty file"
-    if path.name in _PROCESS_FILES:
+    name = _OLDER.sub("", path.name)
+    if name in _PROCESS_FILES:
         return None
-    if path.suffix == ".json":
+    if name.endswith(".json"):
         return json.loads(path.read_text())
-    if path.suffix == ".safetensors":
+    if name.endswith(".safetensors"):
         return safetensors.torch.load_file(path)
     return torch.load(path, weights_only=False)  # The test's own script has written the file.
 

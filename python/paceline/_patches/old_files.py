@@ -28,7 +28,6 @@ _WARNINGS = 10
 _WARNING = "paceline: warning: the script has lost its variables, and changed %s. The older file is now %s%s"
 _MAX_UPDATED_BYTES = 2**28  # For the mode "r+", in which `numpy.memmap` opens a data set by default.
 _CACHES = "XDG_CACHE_HOME HF_HOME TORCH_HOME TORCH_EXTENSIONS_DIR TORCHINDUCTOR_CACHE_DIR TRITON_CACHE_DIR".split()
-_EVENTS = {"open", "os.truncate", "os.remove", "os.rename", "os.utime", "os.listdir", "os.scandir"}
 
 
 class OldFiles:
@@ -45,8 +44,9 @@ class OldFiles:
 
     def watch(self, since: int = 0) -> None:
         """By default, a file is older if it was written before this machine has entered the run."""
+        events = {"open", "os.truncate", "os.remove", "os.rename", "os.utime", "os.listdir", "os.scandir"}
         if not self._since:
-            sys.addaudithook(lambda event, args, known=_EVENTS: event in known and self._on_event(event, *args))
+            sys.addaudithook(lambda key, args: self._on_event(key, *args) if key in events and self._since else None)
         with contextlib.suppress(OSError):
             since = since or os.stat(f"{self._folder}/config.toml").st_mtime_ns
         self._since = since or self.process_start
@@ -66,7 +66,7 @@ class OldFiles:
 
     def _on_event(self, event: str, path: Any, *args: Any) -> None:
         flags = args[1] if event == "open" else os.O_APPEND if event == "os.utime" else os.O_TRUNC
-        if not (self._since and flags & (os.O_ACCMODE | os.O_TRUNC | os.O_APPEND)) or flags & os.O_EXCL:
+        if not flags & (os.O_ACCMODE | os.O_TRUNC | os.O_APPEND) or flags & os.O_EXCL:
             return
         caller = sys._getframe(1).f_back  # The import system writes `__pycache__`.
         if threading.get_ident() in self.paused_threads or (caller and "<frozen import" in caller.f_code.co_filename):
