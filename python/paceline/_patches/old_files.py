@@ -25,7 +25,7 @@ from typing import Any
 
 _COPIES = 5  # For each path. A further copy replaces the last one.
 _WARNINGS = 10
-_WARNING = "paceline: warning: the script has lost its variables, and changed %s. The older file is now %s%s"
+_WARNING = "paceline: warning: the script has changed %s, which it has found at its start. The older file is now %s%s"
 _MAX_UPDATED_BYTES = 2**28  # For the mode "r+", in which `numpy.memmap` opens a data set by default.
 _CACHES = "XDG_CACHE_HOME HF_HOME TORCH_HOME TORCH_EXTENSIONS_DIR TORCHINDUCTOR_CACHE_DIR TRITON_CACHE_DIR".split()
 
