@@ -23,7 +23,7 @@ import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.data import DataLoader
 
-from paceline import _patches
+from paceline import _copies, _patches
 
 if TYPE_CHECKING:
     from torch._C._distributed_c10d import Store
@@ -160,6 +160,11 @@ def after_backward(callback: Callable[[], None]) -> None:
     torch.autograd.Variable._execution_engine.queue_callback(at_end)
 
 
+def on_gradient(tensor: torch.Tensor, hook: Callable[[torch.Tensor], None]) -> torch.utils.hooks.RemovableHandle:
+    """Does what `register_hook` does, but PyTorch does not warn that a pickle of the tensor lacks the hook."""
+    return tensor.register_hook(torch.utils.hooks.unserializable_hook(functools.partial(hook)))
+
+
 @contextlib.contextmanager
 def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], torch.Tensor]) -> Iterator[None]:
     """Passes each gradient through `hook` on its way into `.grad`.
@@ -178,7 +183,7 @@ def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], 
                 hooked.register_prehook(lambda gradients: None if gradients[0] is None else (hook(gradients[0]),))
             )
 
-    with contextlib.ExitStack() as last, parameter.register_hook(hook_node):
+    with contextlib.ExitStack() as last, on_gradient(parameter, hook_node):
         yield
 
 
@@ -407,8 +412,7 @@ def refresh_last_rates(scheduler: Any) -> None:
 def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., object]) -> None:
     """Makes `optimizer.step(...)` call `wrapper(step, ...)`. A hook could not leave the step out.
 
-    A pickled optimizer has no such attribute. Schedulers need a bound method, with the marks that they have put on the
-    old one.
+    Schedulers need a bound method, with the marks that they have put on the old one.
     """
     inner = optimizer.step
 
@@ -418,6 +422,7 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., object]) 
 
     # Otherwise a scheduler warns if other workers have made the first steps.
     optimizer._opt_called = True  # type: ignore[attr-defined]
+    _copies.hide(optimizer, "step")
     _patches.OPTIMIZER.replace(optimizer, "step", types.MethodType(step, optimizer))
 
 
@@ -473,6 +478,10 @@ class _DeferredProcesses:
         with self.starting(loader):
             loader._iterator = loader._get_iterator()
         loader._iterator._reset(loader)
+
+    def __reduce__(self) -> tuple[type[None], tuple[()]]:
+        """A pickled loader gets None, as before its first loop."""
+        return type(None), ()
 
 
 def defer_processes(

@@ -16,7 +16,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat_lightning, _patches
+from paceline import _compat_lightning, _copies, _patches
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.lightning_best import BestCheckpoint
 from paceline._adapters.lightning_callbacks import Callbacks, refuse_unsupported
@@ -226,6 +226,11 @@ def _declare(metrics: dict[str, torch.Tensor], name: str, value: object, *_: obj
         metrics.setdefault(name, torch.as_tensor(value).detach())
 
 
+def _replace_method(stack: contextlib.ExitStack, module: torch.nn.Module, name: str, method: object) -> None:
+    stack.callback(_copies.hide(module, name))
+    stack.callback(_patches.LIGHTNING.replace(module, name, method))
+
+
 class _Fit:
     """Runs the epochs of one `Trainer.fit()` instead of Lightning's loop over batches, and keeps Lightning's counters
     true.
@@ -414,9 +419,7 @@ class _Fit:
         with contextlib.ExitStack() as stack:
             stack.callback(setattr, self, "_is_muted", False)
             stack.callback(_patches.LIGHTNING.replace(rank_zero_only, "rank", 1))
-            stack.callback(
-                _patches.LIGHTNING.replace(module, "log", functools.partial(_declare, self._trainer.callback_metrics))
-            )
+            _replace_method(stack, module, "log", functools.partial(_declare, self._trainer.callback_metrics))
             yield
 
     def _run_epoch(self, own_data: Iterator[object]) -> None:
@@ -509,13 +512,11 @@ class _Fit:
         trainer, module = self._trainer, self._trainer.lightning_module
         with contextlib.ExitStack() as stack:
             if window.is_dry_run or (window.assignment and not one.weight):
-                stack.callback(
-                    _patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics))
-                )
+                _replace_method(stack, module, "log", functools.partial(_declare, trainer.callback_metrics))
             if window.is_dry_run:
                 starts = [LambdaCallback(on_train_batch_start=own.on_train_batch_start) for own in trainer.callbacks]  # type: ignore[attr-defined, unused-ignore]
                 stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", starts))
-                stack.callback(_patches.LIGHTNING.replace(module, "on_train_batch_end", lambda *_: None))
+                _replace_method(stack, module, "on_train_batch_end", lambda *_: None)
             yield
 
     def _end_step(self, end: int, is_last: bool) -> None:

@@ -24,8 +24,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Literal, SupportsFloat, TypeVar
 
 import torch
-from torch.utils.hooks import RemovableHandle
 
+from paceline import _copies
 from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.counted_steps import CountedStepLoop
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
@@ -78,7 +78,7 @@ class _Script:
     size: int = 0
     size_time: float = float("-inf")
     steps_alone: int = 0
-    step_counter: RemovableHandle | None = None
+    step_counter: contextlib.ExitStack = dataclasses.field(default_factory=contextlib.ExitStack)
     # Without a run: the optimizers that are known, and whether `steps()` counts the steps of each.
     is_counted: weakref.WeakKeyDictionary[torch.optim.Optimizer, bool] = dataclasses.field(
         default_factory=weakref.WeakKeyDictionary
@@ -391,9 +391,8 @@ def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
     def count(*_: object) -> None:
         _script.steps_alone += 1
 
-    if _script.step_counter:
-        _script.step_counter.remove()
-    _script.step_counter = optimizer.register_step_post_hook(count)
+    _script.step_counter.close()
+    _script.step_counter.enter_context(_copies.hidden_hook(optimizer.register_step_post_hook(count)))
     _script.is_counted.update(dict.fromkeys(_script.is_counted, False) | {optimizer: True})
 
 

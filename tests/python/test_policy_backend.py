@@ -6,6 +6,7 @@ tests/e2e/test_scripts.py runs the real one.
 import functools
 import json
 import math
+import pickle
 import random
 from unittest import mock
 
@@ -643,3 +644,21 @@ def test_the_scripts_state_includes_a_step_that_the_servers_have_applied(monkeyp
     optimizer.step()
     session.next_window()
     assert given == [steps]
+
+
+def test_a_copy_of_the_optimizer_has_the_state_of_the_servers(monkeypatch):
+    def send_state(vectors, scalars):
+        vectors.fill_(3), scalars.fill_(1)
+        return True
+
+    model = torch.nn.Linear(1, 1).double()
+    optimizer = torch.optim.AdamW(model.parameters())
+    session, _ = connect(monkeypatch, [0, 1], model, optimizer)
+    session.next_window()
+    session.backend._state._fetch = send_state
+    copied = pickle.loads(pickle.dumps(optimizer))
+    weight = copied.param_groups[0]["params"][0]
+    assert copied.state[weight]["exp_avg"].equal(torch.full_like(weight, 3)) and not optimizer.state
+    weight.grad = torch.ones_like(weight)
+    copied.step()
+    assert copied.state[weight]["step"] == 2

@@ -6,12 +6,12 @@ seed, then trains the first rows of each batch on all workers, and the other row
 
 from __future__ import annotations
 
-import weakref
+import contextlib
 import zlib
 
 import torch
-from torch.utils.hooks import RemovableHandle
 
+from paceline import _copies
 from paceline._data.generators import mix_seed
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
@@ -20,8 +20,6 @@ from paceline.errors import InvalidArgument
 _BATCHES, _MIN_DISTINCT = 8, 6
 _FIRST_STEPS = 256  # Steps in which the main worker often repeats its checksum, for workers that join.
 
-_watches: weakref.WeakKeyDictionary[torch.nn.Module, SameInputsWatch] = weakref.WeakKeyDictionary()
-
 
 class SameInputsWatch:
     """Compares the first input row of this script's first batches with those of the main script."""
@@ -29,25 +27,35 @@ class SameInputsWatch:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._rows: list[int] = []  # A checksum for each batch.
-        self._hooks: list[RemovableHandle] = []
+        self._hooks = contextlib.ExitStack()
         self._steps = 0
-        session.cleanup.callback(self._unhook)
+        session.cleanup.callback(self._hooks.close)
 
     def begin_batch(self) -> None:
-        if len(self._rows) < _BATCHES and self._steps < _FIRST_STEPS and not self._hooks:
+        if len(self._rows) < _BATCHES and self._steps < _FIRST_STEPS:
+            self._hooks.close()
             for model in self._session.components.models:
-                _watches[model] = self
-                self._hooks.append(model.register_forward_pre_hook(_on_forward, with_kwargs=True))
+                handle = model.register_forward_pre_hook(self._on_forward, with_kwargs=True)
+                self._hooks.enter_context(_copies.hidden_hook(handle))
 
-    def take(self, inputs: list[torch.Tensor]) -> None:
-        self._unhook()
+    def _on_forward(self, model: torch.nn.Module, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
+        """A shallow copy of the model shares its hooks."""
+        if torch.compiler.is_compiling() or not torch.is_grad_enabled():
+            return
+        tensors = [value for value in (*args, *kwargs.values()) if type(value) is torch.Tensor]
+        inputs = [one for one in tensors if one.layout is torch.strided and one.ndim and one.numel()]
+        if inputs and model in self._session.components.models:
+            self._take(inputs)
+
+    def _take(self, inputs: list[torch.Tensor]) -> None:
+        self._hooks.close()
         rows = (tensor.detach()[0].cpu().contiguous().reshape(-1).view(torch.uint8) for tensor in inputs)
         self._rows.append(mix_seed(*(zlib.crc32(row.numpy().tobytes()) for row in rows)))
 
     def end_step(self) -> None:
         self._steps += 1
         if self._steps == _FIRST_STEPS:
-            self._unhook()
+            self._hooks.close()
         if len(self._rows) < _BATCHES or len(set(self._rows)) < _MIN_DISTINCT:
             return
         backend, checksum = self._session.backend, mix_seed(*self._rows)
@@ -61,16 +69,3 @@ class SameInputsWatch:
                 "model, optimizer, batches = paceline.prepare(model, optimizer, batches). "
                 "For random draws, add paceline.rank() to your generator's seed instead",
             )
-
-    def _unhook(self) -> None:
-        while self._hooks:
-            self._hooks.pop().remove()
-
-
-def _on_forward(model: torch.nn.Module, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
-    """It is a plain function, because the script may copy or pickle its model with this hook."""
-    if torch.compiler.is_compiling() or not torch.is_grad_enabled() or model not in _watches:
-        return
-    tensors = [value for value in (*args, *kwargs.values()) if type(value) is torch.Tensor]
-    if inputs := [one for one in tensors if one.layout is torch.strided and one.ndim and one.numel()]:
-        _watches[model].take(inputs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Generator, Iterator
 
+from paceline import _copies
 from paceline._data.iterables import BatchIterator, changed_list, source_of
 from paceline._data.sources import Source
 from paceline._step.session import Session
@@ -21,7 +22,7 @@ class StandInWatch:
         self._first_batches: list[int] | None = None  # Identities of a list's batches in the first loop.
         self._hooks = session.cleanup.enter_context(contextlib.ExitStack())
         for optimizer in session.components.optimizers:
-            self._hooks.enter_context(optimizer.register_step_pre_hook(_refuse_early_step))
+            self._hooks.enter_context(_copies.hidden_hook(optimizer.register_step_pre_hook(_refuse_early_step)))
         if source.iterator is not None:
             vars(source.iterator)["padding"] = self._missed_batches(source.iterator)
 

@@ -54,7 +54,7 @@ class _KeptGradient:
     def __init__(self, parameter: torch.Tensor) -> None:
         self._parameter = parameter
         self._was_missing = False  # Whether a backward pass has found no gradient to add to.
-        self._hook = parameter.register_hook(self._before_gradient)
+        self._hook = _compat.on_gradient(parameter, self._before_gradient)
 
     @property
     def is_cleared(self) -> bool:

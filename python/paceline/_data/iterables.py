@@ -5,6 +5,8 @@ A class such as `list` cannot get another `__iter__`, so `prepare` returns a sta
 
 from __future__ import annotations
 
+import copy
+import operator
 from collections.abc import Iterator, Sized
 from typing import Any
 
@@ -19,7 +21,19 @@ from paceline.errors import InvalidArgument
 _END = object()
 
 
-class Batches:
+class _StandIn:
+    """A copy or a pickle of a stand-in is one of its source."""
+
+    _source: Any
+
+    def __copy__(self) -> object:
+        return copy.copy(self._source)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.getitem, ([self._source], 0)
+
+
+class Batches(_StandIn):
     """Stands in for an iterable, and has its attributes."""
 
     def __init__(self, source: object) -> None:
@@ -47,7 +61,7 @@ class Batches:
         setattr(self._source, name, value)
 
 
-class BatchIterator:
+class BatchIterator(_StandIn):
     """Stands in for an iterator. All calls of `next` go through one loop over `batches`.
 
     Attributes

@@ -3,24 +3,30 @@ the rest.
 
 - The run's checkpoint gets the main script's replica, without the weights and the optimizer's state. Each new
   worker loads it.
-- A checkpoint of the script gets the servers' state, because `optimizer.state_dict()` fetches it.
+- A checkpoint of the script gets the servers' state, because `optimizer.state_dict()` fetches it. So does a copy or a
+  pickle of the optimizer.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
-from collections.abc import Callable, Iterator
+import functools
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, cast
 
 import torch
 from torch.optim import Optimizer
 
+from paceline import _copies
 from paceline._base import advice
 from paceline._base.environment import Settings
 from paceline._base.process import logger
+from paceline._engines import bnb_adam
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._state import state
 from paceline._state.replica import Replica, read_snapshot
+from paceline._state.tensors import parameters_of
 from paceline._worker import PolicyWorker, StateBuffer
 
 _MIN_STEP_BYTES = 2**20  # Any step costs as much time as sending these bytes.
@@ -146,8 +152,10 @@ class PolicyState:
 
     def _add_hooks(self) -> None:
         for optimizer in filter(self._servers.has_state, self._replica.optimizers):
-            self._hooks.enter_context(optimizer.register_state_dict_post_hook(self._add_servers_state, prepend=True))
-            self._hooks.enter_context(optimizer.register_load_state_dict_post_hook(_warn_of_late_load))
+            saving = optimizer.register_state_dict_post_hook(self._add_servers_state, prepend=True)
+            for handle in (saving, optimizer.register_load_state_dict_post_hook(_warn_of_late_load)):
+                self._hooks.enter_context(_copies.hidden_hook(handle))
+            self._hooks.callback(_copies.substitute(optimizer, "state", functools.partial(self._state_of, optimizer)))
 
     @contextlib.contextmanager
     def _without_hooks(self) -> Iterator[None]:
@@ -158,15 +166,30 @@ class PolicyState:
             self._add_hooks()
 
     def _add_servers_state(self, optimizer: Optimizer, state_dict: dict[str, object]) -> None:
+        state_dict["state"] = self._fetch_state(optimizer)
+
+    def _state_of(self, optimizer: Optimizer) -> dict[torch.Tensor, dict[str, object]]:
+        """Returns the attribute `state` that the optimizer would have alone."""
+        parameters = list(parameters_of(optimizer))
+        state: dict[torch.Tensor, dict[str, object]] = collections.defaultdict(dict)
+        for number, values in self._fetch_state(optimizer).items():
+            parameter = parameters[number]
+            dtype = torch.float32 if bnb_adam.is_adam(optimizer) else parameter.dtype
+            for key, value in values.items():
+                moves = key != "step" and isinstance(value, torch.Tensor)
+                state[parameter][key] = cast("torch.Tensor", value).to(parameter.device, dtype) if moves else value
+        return state
+
+    def _fetch_state(self, optimizer: Optimizer) -> dict[int, Mapping[str, object]]:
         vectors, scalars = self._servers.empty_state()
         if self._fetch(vectors, scalars):
-            state_dict["state"] = self._servers.import_state(optimizer, vectors, scalars)
-        else:
-            logger.warning(
-                "paceline: warning: the servers have not sent the optimizer's state, "
-                "so this optimizer.state_dict() has no momentum. "
-                "`paceline run --resume latest` goes on with the state of the run's checkpoint"
-            )
+            return self._servers.import_state(optimizer, vectors, scalars)
+        logger.warning(
+            "paceline: warning: the servers have not sent the optimizer's state, "
+            "so this optimizer.state_dict() has no momentum. "
+            "`paceline run --resume latest` goes on with the state of the run's checkpoint"
+        )
+        return {}
 
 
 def _warn_of_late_load(_: Optimizer) -> None:

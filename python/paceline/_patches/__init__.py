@@ -11,6 +11,8 @@ from collections.abc import Callable
 from types import CellType
 from typing import Any
 
+from paceline import _copies
+
 Undo = Callable[[], None]
 
 TESTED = {
@@ -67,17 +69,9 @@ class Patch:
         its state.
         """
         self._check(name)
-        kind: Any = type(obj)
-        original = vars(kind).get("_original_class", kind)
-
-        def reduce(own: object, protocol: int) -> tuple[object, ...]:
-            return (object.__new__, (original,), *original.__reduce_ex__(own, max(protocol, 2))[2:])
-
-        # Some wrappers have a property of that name.
-        set_class = functools.partial(object.__dict__["__class__"].__set__, obj)
-        members = {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__, "_original_class": original}
-        set_class(type(kind.__name__, (kind,), members))
-        return functools.partial(set_class, kind)
+        undo = functools.partial(_copies.set_class, obj, type(obj))
+        _copies.set_class(obj, _copies.subclass(obj, name, method))
+        return undo
 
     def _check(self, name: str) -> None:
         assert name in self.names.split(), f"the patch of {self.target} does not list {name}"

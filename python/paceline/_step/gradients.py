@@ -109,7 +109,8 @@ class GradientAverager:
         if scales:
             self.apply_factors()
         for parameter in self._watched:
-            self._hook(parameter, parameter.register_hook, functools.partial(self._before_gradient, parameter))
+            register = functools.partial(_compat.on_gradient, parameter)
+            self._hook(parameter, register, functools.partial(self._before_gradient, parameter))
         self.begin(None)
 
     @property

@@ -11,6 +11,7 @@ import contextlib
 import torch
 from torch.utils.weak import WeakIdKeyDictionary
 
+from paceline import _copies
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect
 from paceline._data.division import Iteration
@@ -34,7 +35,8 @@ class CarriedState(Watcher):
         self._made_in = WeakIdKeyDictionary()  # For the storage of each result, the iteration that has made it.
         self._hooks = contextlib.ExitStack()
         for layer in [*model.layers_of(torch.nn.RNNBase), *model.layers_of(torch.nn.RNNCellBase)]:
-            self._hooks.enter_context(layer.register_forward_hook(self._after_call, with_kwargs=True))
+            handle = layer.register_forward_hook(self._after_call, with_kwargs=True)
+            self._hooks.enter_context(_copies.hidden_hook(handle))
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._iterations += 1
