@@ -20,11 +20,13 @@ from paceline import _compat_lightning, _copies, _patches
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.lightning_best import BestCheckpoint
 from paceline._adapters.lightning_callbacks import Callbacks, refuse_unsupported
+from paceline._adapters.position import LoaderPosition
 from paceline._base import environment, saved_folders, saving, versions
 from paceline._base.backend import ENDLESS, Effect
 from paceline._base.process import logger
+from paceline._data import sources
 from paceline._data.division import Iteration
-from paceline._data.order import can_share
+from paceline._data.order import can_share, length_of
 from paceline._data.stream import is_stream
 from paceline._step import telemetry
 from paceline._step.session import Session, current
@@ -277,15 +279,8 @@ class _Fit:
             *(config.scheduler for config in trainer.lr_scheduler_configs),
             *([scaler] if scaler else []),
         )
-        # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
-        setup, calls = session.setup, trainer.global_step
-        step = calls if self._is_automatic else self._epoch_start
-        if session.setup.stream:  # The step does not tell the epoch of a stream.
-            session.start_at(
-                step, trainer.current_epoch, -(-self._loop.batches_of_open_epoch // self.feeder.accumulation), calls
-            )
-        else:
-            session.start_at(step, calls=calls)
+        self._start_at_checkpoint(loader)
+        setup = session.setup
         limits = [
             0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps,
             trainer.max_steps if self._is_automatic else 0,
@@ -307,6 +302,22 @@ class _Fit:
             self._loop.ignore_stops_while(lambda: session.setup.must_continue and not session.cursor.is_done)
         for config in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(config.scheduler, config.interval if config.frequency == 1 else "other")
+
+    def _start_at_checkpoint(self, loader: Any) -> None:
+        """Lightning has loaded its checkpoint, if there is one. It also saves and loads the state of a loader."""
+        session, trainer = self._session, self._trainer
+        # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
+        calls, trained = trainer.global_step, self._loop.batches_of_open_epoch
+        step, batches = calls if self._is_automatic else self._epoch_start, None
+        if session.setup.order and session.setup.order.has_position:
+            position = LoaderPosition(session, sources.of_loader(loader), reads_ahead=length_of(loader) is None)
+            batches = position.resume_framework(trained)
+        if session.setup.stream:  # The step does not tell the epoch of a stream.
+            batches = trained
+        if batches is None:
+            session.start_at(step, calls=calls)
+        else:
+            session.start_at(step, trainer.current_epoch, -(-batches // self.feeder.accumulation), calls)
 
     @property
     def is_main(self) -> bool:

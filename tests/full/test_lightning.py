@@ -1,6 +1,8 @@
 """Lightning trains in a run what it trains alone. The live test runs this file as its script."""
 
 import contextlib
+import copy
+import functools
 import importlib
 import json
 import pathlib
@@ -442,3 +444,70 @@ if __name__ == "__main__":
     importlib.import_module("lightning").__version__ = "99.0"  # An untested version trains, with a warning.
     fit(Tuned(), strategy="auto", max_epochs=6, **ACCUMULATES).trainer.save_checkpoint("last.ckpt")
     print("saved")
+
+
+POINTS = torch.randn(22, 3, generator=torch.Generator().manual_seed(1))
+
+
+class Points(IterableDataset):
+    read = 0
+
+    def __iter__(self):
+        while self.read < len(POINTS):
+            self.read += 1
+            yield POINTS[self.read - 1]
+        self.read = 0
+
+    def state_dict(self):
+        return {"read": self.read}
+
+    def load_state_dict(self, state):
+        self.read = state["read"]
+
+
+class SizedPoints(Points):
+    def __len__(self):
+        return len(POINTS)
+
+
+@pytest.mark.parametrize(
+    "data, shuffle", [(POINTS, True), (Points(), False), (SizedPoints(), False)], ids=["shuffled", "stream", "sized"]
+)
+def test_a_checkpoint_has_the_position_of_a_stateful_loader(fit_in, tmp_path, data, shuffle):
+    """An epoch has six steps."""
+    from fake_run import FakeRun
+    from torchdata.stateful_dataloader import StatefulDataLoader
+
+    def train(fit, folder, checkpoint=None):
+        module, saves = Module(), ModelCheckpoint(tmp_path / folder, "{step}", every_n_train_steps=2, save_top_k=-1)
+        module.configure_optimizers = lambda: torch.optim.SGD(module.parameters(), lr=0.1, momentum=0.9)
+        loader = StatefulDataLoader(copy.copy(data), 4, shuffle=shuffle)
+        return fit(module, loader, checkpoint and tmp_path / checkpoint, max_epochs=2, callbacks=[saves])
+
+    def train_together(*arguments):
+        run = FakeRun(lambda _: [3, 1])
+        return run.train(lambda session: train(functools.partial(fit_in, session), *arguments), 2)[0]
+
+    def train_alone(*arguments):
+        environment.settings = None
+        return train(fit, *arguments)
+
+    expected = train_alone("alone").state_dict()
+    assert distance(train_together("run").state_dict(), expected) < 1e-5
+    for step in (2, 6):
+        assert distance(train_together(f"from {step}", f"run/step={step}.ckpt").state_dict(), expected) < 1e-5
+    for checkpoint in ("run/step=4.ckpt", "from 2/step=4.ckpt", "from 6/step=8.ckpt"):
+        assert distance(train_alone("again", checkpoint).state_dict(), expected) < 1e-5
+
+
+def test_a_copy_of_the_module_in_a_dry_run_has_its_own_methods(fit_in):
+    from fake_run import FakeRun
+
+    class Copying(Module):
+        def training_step(self, batch, number):
+            seen.append(({"log", "on_train_batch_end", "__reduce_ex__"} & vars(self).keys(), vars(copy.copy(self))))
+            return super().training_step(batch, number)
+
+    seen = []
+    FakeRun(lambda _: [2, 2], audit=True).train(lambda session: fit_in(session, Copying(), max_epochs=1), 2)
+    assert any(own for own, _ in seen) and not any(own & copied.keys() for own, copied in seen)

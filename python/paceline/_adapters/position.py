@@ -21,8 +21,9 @@ _OTHER_WAYS = "use `paceline run --resume latest`, or torchdata's StatefulDataLo
 class LoaderPosition:
     """Refuses a position that the run cannot follow, because the script would train some samples twice."""
 
-    def __init__(self, session: Session, source: Source) -> None:
-        self._session = session
+    def __init__(self, session: Session, source: Source, reads_ahead: bool = False) -> None:
+        """With `reads_ahead`, the loop alone would have ended its loader as soon as it takes the last batch."""
+        self._session, self._reads_ahead = session, reads_ahead
         order, given = session.setup.order, source.iterable
         self._order = order if isinstance(order, (StatefulOrder, StatefulStream)) else None
         own = given if isinstance(given, DataLoader) else loader_inside(given)
@@ -54,13 +55,31 @@ class LoaderPosition:
         session.skip_batches(skipped := self._order.skipped_batches())
         return skipped
 
+    def resume_framework(self, trained: int) -> int | None:
+        """A framework's checkpoint has trained these batches of its open epoch, and has loaded the loader's state.
+
+        Returns the batches that the first epoch leaves out, or None if the framework's own count holds.
+        """
+        order, loader = self._order, self._loader
+        state = _compat_torchdata.loaded_state(loader)
+        if not (order and state and _compat_torchdata.batches_in(state)) or _compat_torchdata.is_finished(state):
+            return None
+        if order.is_used_up() or order.skipped_batches() >= order.length:
+            # The framework has ended that epoch before the loader has noticed. So the loader ends its loop now.
+            next(iter(loader), None)
+            _compat_torchdata.set_loaded_state(loader, None)
+            return None
+        if isinstance(order, StatefulStream):
+            order.counted_batches = trained
+        return order.skipped_batches() or None
+
     def state_dict(self, original: Callable[[], object]) -> object:
         session = self._session
         if not session.has_joined:
             return original()
         batches = self._batches()
         if self._order:
-            has_ended = self.has_ended and batches == session.setup.epoch_batches
+            has_ended = (self.has_ended or self._reads_ahead) and batches == session.setup.epoch_batches
             return self._order.loader_state(session.progress.epoch, batches, has_ended)
         if batches and not self.has_ended:
             raise InvalidArgument(

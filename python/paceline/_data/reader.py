@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from paceline import _compat, _patches
+from paceline import _compat, _compat_torchdata, _patches
 from paceline._base.backend import ENDLESS
 from paceline._data import contrast
 from paceline._data.division import SeededBatch
@@ -205,6 +205,8 @@ class Reader:
             if self._is_seeded:
                 options["dataset"] = _SeededDataset(self._original.dataset)
             self._loader = _compat.with_sampler(self._original, self, **options)
+            if _compat_torchdata.is_stateful(self._loader):  # The original's position is none in this sampler.
+                _compat_torchdata.set_loaded_state(self._loader, None)
             _compat.draw_seeds_on_cpu(self._loader)
             # The plan ends the loop. The loader's own `__len__` may need the sampler that it has lost.
             if self._is_endless:

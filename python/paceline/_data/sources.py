@@ -108,14 +108,14 @@ def choose(given: Any) -> Source | None:
 
 
 def of_loader(loader: DataLoader[object]) -> Source:
-    """Serves a framework, which keeps the position in the data by itself."""
-    return Source(loader, loader, Stream if is_stream(loader) else Order)
+    """Serves a framework, which loops over the loader itself."""
+    return _of_own_loader(loader, loader)
 
 
 def _of_own_loader(given: object, loader: DataLoader[object]) -> Source:
     if _compat_torchdata.is_stateful(loader):
         return Source(given, loader, StatefulStream if is_stream(loader) else StatefulOrder)
-    return dataclasses.replace(of_loader(loader), iterable=given)
+    return Source(given, loader, Stream if is_stream(loader) else Order)
 
 
 def _of_iterable(batches: Batches) -> Source:

@@ -19,7 +19,8 @@ from paceline._compat_torchdata import State
 from paceline._data.generators import GeneratorState
 from paceline._data.order import Order
 from paceline._data.samplers import Attributes, SamplerAttributes
-from paceline._data.stream import Batch, Stream
+from paceline._data.persistence import Processes
+from paceline._data.stream import Batch, Cursor, Epoch, Stream
 
 _START = -1  # Key of `StatefulOrder._start` among the `shuffling_states`.
 
@@ -147,6 +148,7 @@ class StatefulStream(Stream):
         super().__init__(loader, accumulation, limit)
         self.batch_size = loader.batch_size or 0
         self._resumed: State | None = None  # The position at which the first epoch begins.
+        self.counted_batches = 0  # Batches before that position that the epoch includes, as Lightning counts.
         # Such a data set may keep its position in any attribute, which a shallow copy would share.
         self._moves_dataset = hasattr(loader.dataset, "load_state_dict") and not self.processes
         if self._moves_dataset:
@@ -172,9 +174,9 @@ class StatefulStream(Stream):
 
     def loader_state(self, epoch: int, batches: int, has_ended: bool) -> State:
         """Returns the loader's `state_dict()` after this number of the epoch's batches."""
+        if self._resumed and not self._epochs[-1].number and batches <= self.counted_batches:
+            return copy.deepcopy(self._resumed)
         if not batches:
-            if self._resumed and not self._epochs[-1].number:
-                return copy.deepcopy(self._resumed)
             return self._state_before_epoch()
         index, place = divmod(batches - 1, self.accumulation)
         last = self.window(index)[place]
@@ -183,6 +185,12 @@ class StatefulStream(Stream):
 
     def _can_read_again(self) -> bool:
         return not self._moves_dataset and super()._can_read_again()
+
+    def _open(self, epoch: Epoch, dataset: Dataset[object], processes: Processes | None = None) -> Cursor:
+        cursor = super()._open(epoch, dataset, processes)
+        if cursor.batches is not None and not epoch.number:  # A probe stands in for the trained batches.
+            cursor.batches = itertools.chain(self._probes[:1] * self.counted_batches, cursor.batches)
+        return cursor
 
     def _state_before_epoch(self) -> State:
         dataset = copy.copy(self._loader.dataset)
