@@ -677,7 +677,6 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
-  relay_.greet(worker);
   if (!is_current(worker, ready.incarnation) || roster_.is_ready(worker)) return;
   if (training_ && training_->quarantine().holds_back(worker)) {
     held_back_[worker] = ready.incarnation;
@@ -685,6 +684,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
   }
   roster_.ready(worker);
   audits_.greet(worker);
+  relay_.greet(worker);
   if (training_) return training_->join(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   try_start();

@@ -9,28 +9,33 @@ from __future__ import annotations
 import contextlib
 import os
 import pathlib
+import sys
 
 from paceline._base import saving
 from paceline._base.environment import Settings
 
 
-def note_loop_end(settings: Settings, epoch: int | None) -> None:
-    """The main script has left the epoch's loop. None says that it has also run the code after that loop."""
+def note_loop_end(settings: Settings, epoch: int, is_complete: bool) -> None:
+    """The main script has left the epoch's loop. `is_complete` says that it has also run the code after that loop."""
     with contextlib.suppress(OSError):
-        _note(settings).write_text(str(epoch))
+        _note(settings).write_text(f"{epoch} {is_complete:d}")
 
 
-def loop_end(settings: Settings, epoch: int) -> int:
-    """Returns the time of that note in nanoseconds, or 0 if the newest note is of another epoch.
+def loop_end(settings: Settings, epoch: int, is_newest: bool) -> int:
+    """Returns the time of that note in nanoseconds, or 0 if the epoch is complete.
 
+    `is_newest` says that the run has no later step. The script may then have stopped before it left that loop.
     The folders of the run's earlier parts lie beside its own.
     """
     own = _note(settings)
     with contextlib.suppress(OSError, ValueError):
         notes = pathlib.Path(settings.folder_now()).parent.glob(f"*/{own.parent.name}/{own.name}")
         newest = max(notes, key=os.path.getmtime)
-        if newest.read_text() == str(epoch):
+        noted, is_complete = map(int, newest.read_text().split())
+        if noted == epoch and not is_complete:
             return newest.stat().st_mtime_ns
+        if noted < epoch and is_newest:
+            return sys.maxsize
     return 0
 
 
