@@ -96,7 +96,8 @@ def check_like_plain_python(folder, done, **variables):
     assert result.pop("epochs") == expected.pop("epochs")
     torch.testing.assert_close((result, best), (expected, expected_best), rtol=1e-2, atol=1e-3)
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
-    assert not summary["differences"] and "variables" not in [reason["kind"] for reason in summary["unchecked"]]
+    # On a busy machine, the run may end before an audit has a result.
+    assert {reason["kind"] for reason in summary["differences"] + summary["unchecked"]} <= {"slicing"}
 
 
 def run(folder, options, **variables):

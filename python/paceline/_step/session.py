@@ -37,7 +37,7 @@ from torch.utils.data import DataLoader
 from paceline import _compat
 from paceline._base import environment, process, saving, watchdog
 from paceline._base.arguments import MAX_COUNT, checked_count
-from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
+from paceline._base.backend import ENDLESS, Assignment, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._base.saved_in_audits import AuditFiles
 from paceline._data import sources
@@ -371,7 +371,7 @@ class Session:
         if was_dummy:
             self.counters.on_dry_run()
         self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
-        self.cursor.awaited = awaited
+        self.cursor.awaited = awaited if isinstance(awaited, Assignment) else None  # The new phase audits anew.
 
     def _open(self, step: Step) -> Window:
         self.step = step
