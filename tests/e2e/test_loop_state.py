@@ -40,9 +40,10 @@ def fault(place):
             os.kill(*((os.getpid(), signal.SIGKILL) if kind == "kill" else (os.getppid(), signal.SIGINT)))
 
 
-def train(rows, step):
+def train(take_rows, step):
+    optimizer.param_groups[0]["lr"] = 0.3 / (1 + step / 8)
+    rows = take_rows()
     fault("batch")
-    optimizer.param_groups[0]["lr"] = 0.3 * (1 - step / 40)
     optimizer.zero_grad()
     loss_of(rows).backward()
     optimizer.step()
@@ -60,11 +61,15 @@ if LOOP == "while":
     model, optimizer, batches = paceline.prepare(model, optimizer, draw())
     assert paceline.steps() in (first_step, first_step + 1)
     while (step := state.step) < STEPS:
-        train(next(batches), step)
+        train(batches.__next__, step)
+elif LOOP == "steps":
+    model, optimizer, batches = paceline.prepare(model, optimizer, draw(), depends_on_iteration_count=False)
+    while (step := paceline.steps()) < STEPS:
+        train(batches.__next__, step)
 elif LOOP == "own data":
     paceline.prepare(model, optimizer)
     while state.step < STEPS:
-        train(x[: paceline.batch_size(12)], state.step)
+        train(lambda: x[: paceline.batch_size(12)], state.step)
 else:
     source = list(x.split(12)) if LOOP == "list" else torch.utils.data.DataLoader(x, 12)
     model, optimizer, batches = paceline.prepare(model, optimizer, source)
@@ -73,7 +78,7 @@ else:
             print(epoch, file=file)
         state.epochs.append(f"begin {epoch}")
         for rows in batches:
-            train(rows, state.step)
+            train(lambda: rows, state.step)
         state.epochs.append(f"end {epoch}")
 if paceline.is_main():
     pathlib.Path("result.json").write_text(json.dumps(vars(state)))
@@ -125,6 +130,7 @@ def test_the_loop_survives_a_lost_worker_and_a_lost_main_worker(tmp_path, engine
     [
         ("lockstep", "while", 1),
         ("bsp", "list", 2),
+        pytest.param("bsp", "steps", 2, marks=pytest.mark.full),
         pytest.param("lockstep", "list", 2, marks=pytest.mark.full),
         pytest.param("lockstep", "own data", 1, marks=pytest.mark.full),
         pytest.param("bsp", "loader", 2, marks=pytest.mark.full),

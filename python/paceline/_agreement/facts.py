@@ -272,6 +272,7 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
         groups, defaults = optimizer.param_groups, getattr(optimizer, "defaults", None) or {}
         keys = {key for group in groups for key in group}
         changing = set() if _is_fresh(optimizer, components.schedulers) else keys - (_RATES - {"lr"})
+        changing |= components.scheduled_keys(optimizer)
         # A scheduler has set the learning rate of its first step, which may follow from the batch size.
         if "initial_lr" in keys:
             changing |= {"lr", "momentum", "betas"} if "max_momentum" in keys else {"lr"}

@@ -47,6 +47,15 @@ class Components:
     averages: list[object] = dataclasses.field(default_factory=list)
     wrappers: dict[Optimizer, object] = dataclasses.field(default_factory=dict)
     prepared: list[torch.nn.Module] = dataclasses.field(default_factory=list)  # A framework's models, trained or not.
+    # The settings of each optimizer's groups when the script added it.
+    added_groups: dict[Optimizer, list[dict[str, object]]] = dataclasses.field(default_factory=dict)
+    # Whether the script has learned a checkpoint's step or variables, and so may have set that step's rate.
+    knows_position: bool = False
+
+    def scheduled_keys(self, optimizer: Optimizer) -> set[str]:
+        """Returns the settings that the script's own schedule may have moved before the first batch."""
+        pairs = zip(self.added_groups.get(optimizer, ()), optimizer.param_groups) if self.knows_position else ()
+        return {key for first, group in pairs for key, value in first.items() if group.get(key) is not value}
 
     def add(self, obj: object) -> None:
         """Adds one object, without the wrappers of other packages.
@@ -60,7 +69,9 @@ class Components:
         elif isinstance(obj, Optimizer) or _wraps_optimizer(obj):
             if hasattr(obj, "optimizer"):
                 self.wrappers[obj.optimizer] = obj
-            _add_once(self.optimizers, cast(Optimizer, getattr(obj, "optimizer", obj)))
+            optimizer = cast(Optimizer, getattr(obj, "optimizer", obj))
+            _add_once(self.optimizers, optimizer)
+            self.added_groups.setdefault(optimizer, list(map(dict, optimizer.param_groups)))
         elif isinstance(obj, torch.amp.GradScaler):
             if obj.is_enabled():
                 _add_once(self.scalers, obj)

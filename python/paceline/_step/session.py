@@ -314,6 +314,7 @@ class Session:
             return self.phase
         self.configure(has_variables=self.variables.is_used)
         resume.check_variables(self.setup)
+        self.components.knows_position = self.variables.knows_position
         if not self.setup.has_all_components:
             self.components.complete()
         setup = self.setup.with_max_steps().with_first_batch(self.progress.epoch)

@@ -96,6 +96,11 @@ class VariableKeeper(Watcher):
     def is_used(self) -> bool:
         return bool(self._states)
 
+    @property
+    def knows_position(self) -> bool:
+        """Whether a script that has not joined yet has got a checkpoint's step or variables."""
+        return bool(self._early_steps or (self._states and self._saved))
+
     def register(self, values: dict[str, Any]) -> State:
         """Returns a new object. It has the run's values if there are any."""
         if self._session.has_joined and self._session.cursor.is_in_epoch and not self._states:
@@ -119,6 +124,8 @@ class VariableKeeper(Watcher):
         copy, own = Copy.from_state_dict(stored), self._saved
         # The script began with these values, and has run the code before its loop since.
         is_known = own and copy.place is Place.OUTSIDE_LOOP and copy.position[:2] == own.position[:2]
+        # The replica also replaces a rate that the script has set by these values.
+        self._is_stale |= self.is_used and copy.position.step > 0 and not self._is_between_epochs
         if is_known and not self._is_between_epochs:
             return
         self._adopt(copy)
@@ -188,9 +195,10 @@ class VariableKeeper(Watcher):
         session = self._session
         if session.cursor.is_behind or (window and not window.counts) or not session.setup.has_own_loop:
             return None
-        early_steps, self._early_steps = self._early_steps, None
-        is_wrong = early_steps not in (None, session.cursor.progress.updates) and not self._is_between_epochs
-        if window and is_wrong and session.cursor.restores and not session.setup.may_count:
+        early_steps, self._early_steps = None if self._is_between_epochs else self._early_steps, None
+        # The replica has another step, or has replaced the rate that the script has set for that step.
+        is_replaced = early_steps is not None and (early_steps or session.cursor.progress.updates)
+        if window and is_replaced and session.cursor.restores and not session.setup.may_count:
             return Kind.DUMMY
         if not (self._saved and self._states) or self._saved.position.training != session.setup.phase.training:
             return None
