@@ -16,6 +16,7 @@ import sys
 import traceback
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import numpy
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _INCREMENTS_LISTS = torch.__version__ >= "2.5"  # The comparison parses both texts.
+_TWISTER_BYTES = 4 * 624 + 4
+_version = attrgetter("_version")
 BatchNorm = torch.nn.modules.batchnorm._BatchNorm
 
 
@@ -124,12 +127,12 @@ def decorated_cell(function: Callable[..., object]) -> types.CellType | None:
 
 def count_writes(tensors: Iterable[torch.Tensor]) -> int:
     """Returns how often the tensors were changed in place. Writes through `.data` do not count."""
-    return sum([tensor._version for tensor in tensors])
+    return sum(map(_version, tensors))
 
 
 def write_counts(tensors: Iterable[torch.Tensor]) -> list[int]:
     """Returns the terms of `count_writes`."""
-    return [tensor._version for tensor in tensors]
+    return list(map(_version, tensors))
 
 
 def note_writes(tensors: list[torch.Tensor]) -> None:
@@ -267,8 +270,19 @@ def is_product(operator: object) -> bool:
     return str(operator) in [f"aten.{name}.default" for name in names]
 
 
-def without_operator_modes() -> contextlib.AbstractContextManager[object]:
-    return torch.utils._python_dispatch._disable_current_modes()
+@contextlib.contextmanager
+def without_operator_modes() -> Iterator[None]:
+    """An audit's modes make each operator call Python several times, and Paceline's own work needs none of them."""
+    with _without_function_modes(), torch.utils._python_dispatch._disable_current_modes():
+        yield
+
+
+@contextlib.contextmanager
+def _without_function_modes() -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        while torch._C._len_torch_function_stack():
+            stack.enter_context(torch.overrides._pop_mode_temporarily())
+        yield
 
 
 def is_in_backward() -> bool:
@@ -536,10 +550,7 @@ def _with_tracing(original: Callable[[], Iterator[None]]) -> Iterator[None]:
     Only that trace finds the tensors that the function captures, such as a trained bias. Without it they get no
     gradient. The tracer cannot follow a function mode such as `WeightStash`.
     """
-    with contextlib.ExitStack() as stack:
-        stack.enter_context(torch.compiler.set_stance("default"))
-        while torch._C._len_torch_function_stack():
-            stack.enter_context(torch.overrides._pop_mode_temporarily())
+    with torch.compiler.set_stance("default"), _without_function_modes():
         yield from original()
 
 
@@ -564,6 +575,13 @@ def rendezvous_handlers() -> dict[str, Callable[..., Iterator[tuple[Store, int, 
 def is_numpy_seeded() -> bool:
     """`numpy.random.seed` drops the entropy that the global generator began with."""
     return numpy.random.mtrand._rand._bit_generator._seed_seq is None  # type: ignore[attr-defined]
+
+
+def numpy_twister_bytes() -> bytes:
+    """Returns the words and the position of NumPy's global Mersenne Twister. It is empty for any other generator."""
+    generator = numpy.random.mtrand._rand._bit_generator  # type: ignore[attr-defined]
+    is_twister = type(generator) is numpy.random.MT19937
+    return ctypes.string_at(generator.ctypes.state_address, _TWISTER_BYTES) if is_twister else b""
 
 
 def gloo_group(store: Store, rank: int, size: int, address: str | None, timeout: datetime.timedelta) -> Any:

@@ -61,6 +61,31 @@ class TensorList:
         Returns the checksums that the tensors would have after a multiplication.
         """
 
+class CompleteGradients:
+    """
+    The indices of the tensors that have their gradients from the running backward pass.
+    """
+
+    def __init__(self, tensors: int) -> None: ...
+
+    def hook(self, callback: object, index: int, tensor: object) -> None:
+        """
+        Adds a quiet index. For any other one, it calls `callback(index)` instead.
+        """
+
+    def add(self, index: int) -> None: ...
+
+    def set_quiet(self, begin: int, end: int) -> None: ...
+
+    def clear(self) -> None:
+        """Afterwards no index is complete or quiet."""
+
+    @property
+    def has_any(self) -> bool: ...
+
+    def first_missing(self, begin: int, end: int) -> int:
+        """Returns `end` if the range is complete."""
+
 MIN_GPU_WEIGHTS: int = 4000000
 
 def open_gpu(address: int, torch_folder: str) -> str:

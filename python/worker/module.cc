@@ -6,6 +6,7 @@ NB_MODULE(_worker, module) {
   nanobind::set_leak_warnings(false);
   paceline::python::bind_state_buffer(module);
   paceline::python::bind_tensor_list(module);
+  paceline::python::bind_gradients(module);
   paceline::python::bind_gpu(module);
   paceline::python::bind_process(module);
   paceline::python::bind_checkpoint(module);

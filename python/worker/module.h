@@ -29,6 +29,7 @@ using namespace nb::literals;
 void bind_state_buffer(nb::module_& module);
 void bind_gpu(nb::module_& module);
 void bind_tensor_list(nb::module_& module);
+void bind_gradients(nb::module_& module);
 void bind_process(nb::module_& module);
 void bind_checkpoint(nb::module_& module);
 void bind_sparse(nb::module_& module);

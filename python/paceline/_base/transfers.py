@@ -149,17 +149,19 @@ class Copier:
     ) -> None:
         """The job uses these tensors. Until `wait`, it must keep them alive, and nothing else may change them."""
         devices = _accelerators_of(tensors)
-        self._marks = [Mark(device) for device in devices]
+        self._marks = list(map(Mark, devices))
         self._submit(job, devices, in_thread)
 
     def _submit(self, job: Callable[[], object], devices: set[torch.device], in_thread: bool = False) -> None:
-        streamed = [device for device in devices if _streams(device)]
+        streamed = list(filter(_streams, devices))
         if streamed or self._last or (in_thread and not devices):
             # The thread is gone when Python exits, and the run may still need the model.
             with contextlib.suppress(RuntimeError):
                 self._last = self._thread.submit(_run_job, job, streamed, self._marks, self._last)
                 return
-        self._seconds, begin = self.wait(), time.monotonic()
+        if self._marks or self._last:
+            self._seconds = self.wait()
+        begin = time.monotonic()
         _run_job(job, streamed, [], None)
         self._seconds += time.monotonic() - begin
 

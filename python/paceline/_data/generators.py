@@ -7,12 +7,11 @@ import ctypes
 import hashlib
 import random
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy
 import torch
-from numpy.typing import NDArray
 
 from paceline import _compat
 
@@ -51,12 +50,34 @@ def offset_seeds(offset: int) -> None:
     torch.manual_seed((torch.initial_seed() + offset * 1_000_003) % 2**63)
 
 
+class _GlobalNumpy:
+    """Reads NumPy's global generator. `get_state` takes as long as ten operators, and most steps draw nothing."""
+
+    def __init__(self) -> None:
+        self.forget()
+
+    def forget(self) -> None:
+        self._last: tuple[bytes, dict[str, object] | None] = b"", None
+
+    def state(self) -> dict[str, object]:
+        """The caller must not change the result."""
+        memory, (last_memory, state) = _compat.numpy_twister_bytes(), self._last
+        if state is None or memory != last_memory:
+            state = _without_arrays(numpy.random.get_state(legacy=False))
+            assert state
+            if memory != last_memory:  # The draw of a normal number that NumPy has kept does not change the memory.
+                self._last = memory, None if state["has_gauss"] or not memory else state
+        return state
+
+
+_global_numpy = _GlobalNumpy()
+
+
 def global_states(devices: Sequence[torch.device]) -> list[object]:
     """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those
     of the devices.
     """
-    numpy_state = _without_arrays(numpy.random.get_state(legacy=False), numpy.ndarray.tobytes)
-    states = [torch_state(), random.getstate(), numpy_state]
+    states = [torch_state(), random.getstate(), _global_numpy.state()]
     for device in devices:
         if read := getattr(getattr(torch, device.type, None), "get_rng_state", None):
             states.append(_bytes_of(read(device)))
@@ -64,7 +85,7 @@ def global_states(devices: Sequence[torch.device]) -> list[object]:
 
 
 def torch_state() -> object:
-    """Returns the first value of `global_states`, in a tenth of the time."""
+    """Returns the first value of `global_states`, in less time."""
     return _bytes_of(torch.default_generator.get_state())
 
 
@@ -85,7 +106,7 @@ class Generators:
     def __init__(self, *owners: object) -> None:
         self._all: list[Any] = [torch.default_generator, random, numpy.random]
         kinds = (torch.Generator, random.Random, numpy.random.RandomState, numpy.random.Generator)
-        for owner in with_samplers(*owners):
+        for owner in with_samplers(*owners) if owners else ():
             for attribute in getattr(owner, "__dict__", {}).values():
                 if isinstance(attribute, kinds) and attribute not in self._all:
                     self._all.append(attribute)
@@ -96,13 +117,15 @@ class Generators:
 
     def states(self) -> list[GeneratorState]:
         """Returns the states in a form that `state.pack` takes."""
-        return [_state_of(generator) for generator in self._all]
+        first = [torch.default_generator.get_state(), random.getstate(), _global_numpy.state()]
+        return [*first, *map(_state_of, self._all[len(first) :])]
 
     def digest(self) -> list[object]:
         """Returns the states in a form that `==` compares."""
         return [_bytes_of(state) if isinstance(state, torch.Tensor) else state for state in self.states()]
 
     def load(self, states: Sequence[Any]) -> None:
+        _global_numpy.forget()
         for generator, state in zip(self._all, states, strict=True):
             if not _is_in_bounds(generator, state):
                 raise ValueError("the state of a random generator is damaged")
@@ -152,7 +175,7 @@ def _is_in_bounds(generator: Any, state: Any) -> bool:
 def _bytes_of(state: torch.Tensor) -> bytes:
     if not state.is_cpu:
         return _bytes_of(state.cpu())
-    return (ctypes.c_char * state.nbytes).from_address(state.data_ptr()).raw
+    return ctypes.string_at(state.data_ptr(), state.nbytes)
 
 
 def _state_of(generator: Any) -> Any:
@@ -165,7 +188,7 @@ def _state_of(generator: Any) -> Any:
     return _without_arrays(generator.get_state(legacy=False))
 
 
-def _without_arrays(value: Any, convert: Callable[[NDArray[numpy.generic]], object] = numpy.ndarray.tolist) -> Any:
+def _without_arrays(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _without_arrays(entry, convert) for key, entry in value.items()}
-    return convert(value) if isinstance(value, numpy.ndarray) else value
+        return {key: _without_arrays(entry) for key, entry in value.items()}
+    return value.tolist() if isinstance(value, numpy.ndarray) else value

@@ -63,10 +63,12 @@ class Averages:
     @property
     def has_unregistered(self) -> bool:
         """Whether the script has updated an `AveragedModel` that is no part of a registered average."""
-        counts = [model.n_averaged for model in instances.of(AveragedModel) if model not in self.registered]
-        return any(
-            _compat.count_writes([count]) and count.data_ptr() not in _addresses(self.registered) for count in counts
-        )
+        for model in instances.of(AveragedModel):
+            count = model.n_averaged
+            is_moved = model not in self.registered and _compat.count_writes([count])
+            if is_moved and count.data_ptr() not in _addresses(self.registered):
+                return True
+        return False
 
     @property
     def is_stale(self) -> bool:

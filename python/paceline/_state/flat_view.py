@@ -38,7 +38,8 @@ class FlatView:
         if self._is_plain:
             kernel = KernelPass([*tensors], self.offsets[bucket.start : bucket.stop + 1])
             self._gather(kernel.ready(), reciprocal(scale))
-            others = kernel.others
+            if not (others := kernel.others):
+                return
         elif any(tensor is None for tensor in tensors):
             self.vector[self.offsets[bucket.start] : self.offsets[bucket.stop]].zero_()
         rest = {bucket[at]: to_marked_dense(one, scale) for at in others if (one := tensors[at]) is not None}
@@ -57,7 +58,8 @@ class FlatView:
             self._scatter(kernel.ready(), scale)
             kernel.write_back()
             _compat.note_writes([tensor for tensor in tensors if tensor is not None])
-            others = kernel.others
+            if not (others := kernel.others):
+                return
         rest = {bucket[at]: one for at in others if (one := tensors[at]) is not None}
         if staged := self._take_staged(rest):
             self._staged_copy(bucket, staged).store([*staged.values()], scale)

@@ -143,4 +143,4 @@ def _ids_of_variables(frame: types.FrameType) -> set[int]:
 
 def of(kind: type[T]) -> list[T]:
     """Returns the live objects of this class."""
-    return [instance for instance in list(_alive.values()) if isinstance(instance, kind)]
+    return [instance for reference in _alive.valuerefs() if isinstance(instance := reference(), kind)]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Iterator, Sequence
 from typing import cast
 
 import torch
@@ -10,6 +11,29 @@ import torch
 from paceline import _compat
 from paceline._base import transfers
 from paceline._worker import TensorList
+
+# Inside `reusing_lists`: the views of some tensors, and these tensors, whose ids are the key.
+_kept: dict[tuple[int, ...], tuple[TensorList, object]] | None = None
+
+
+@contextlib.contextmanager
+def reusing_lists() -> Iterator[None]:
+    """Passes over the same tensors share their views in the block. So no tensor may get other memory there."""
+    global _kept
+    _kept = {}
+    try:
+        yield
+    finally:
+        _kept = None
+
+
+def _list_of(tensors: list[torch.Tensor | None], offsets: Sequence[int], indices: Sequence[int]) -> TensorList:
+    if (kept := _kept) is None or indices:
+        return TensorList(tensors, offsets, indices)
+    key = offsets[0], offsets[-1], *map(id, tensors)
+    if key not in kept:
+        kept[key] = TensorList(tensors, offsets, indices), tensors
+    return kept[key][0]
 
 
 class KernelPass:
@@ -26,10 +50,11 @@ class KernelPass:
     def __init__(
         self, tensors: list[torch.Tensor | None], offsets: Sequence[int], indices: Sequence[int] = ()
     ) -> None:
-        self._list = TensorList(tensors, offsets, indices)
-        self._strided = {at: cast(torch.Tensor, tensors[at]).detach() for at in self._list.strided_on_gpu}
-        self._copies = {at: tensor.contiguous() for at, tensor in self._strided.items()}
-        if self._copies:
+        self._list = _list_of(tensors, offsets, indices)
+        self._copies: dict[int, torch.Tensor] = {}
+        if strided := self._list.strided_on_gpu:
+            self._strided = {at: cast(torch.Tensor, tensors[at]).detach() for at in strided}
+            self._copies = {at: tensor.contiguous() for at, tensor in self._strided.items()}
             self._list = TensorList([self._copies.get(at, one) for at, one in enumerate(tensors)], offsets, indices)
         self.others = self._list.others
         position = self._list.first_on_gpu

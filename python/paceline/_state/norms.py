@@ -36,7 +36,7 @@ class Norm:
                 large.append(values.view(-1))
         large += [_compat.flatten(small)] if small else []
         # This is several times as fast as `vector_norm`.
-        self._squares = sum(values.dot(values).item() for values in large)
+        self._squares = sum([values.dot(values).item() for values in large])
         self._others = [transfers.number(_compat.total_norm(on_device)) for on_device in elsewhere.values()]
 
     def __float__(self) -> float:
@@ -64,10 +64,11 @@ class GradientSampler:
         """
         sample = []
         for positions in self._groups:
-            group = [gradients[position] for position in positions]
-            members = [gradient for gradient in group if gradient is not None]
+            members = [gradient for gradient in map(gradients.__getitem__, positions) if gradient is not None]
             if (stack := try_stack(members)) is None:
                 sample += [sample_rows(member, step) for member in members]
+            elif stack.is_cpu and stack.numel() <= SMALL:
+                sample.append(stack)
             else:  # Only the norm stays, so the stacks do not add up to a copy of the gradients.
                 sample.append(_norm_of(sample_rows(stack, step, row_dim=1)))
         return sample

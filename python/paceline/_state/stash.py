@@ -80,10 +80,11 @@ class WeightStash(TorchFunctionMode):
 
     def swap_out(self) -> None:
         if self._true:
-            sums = zip(self._model.parameters, self._sums, checksums(self._model.parameters))
-            self.written.update(parameter for parameter, old, new in sums if old != new)
-            (weights, buffers), self._true = self._true, None
-            self._moved_buffers = self._swap(weights, buffers)[1]
+            with _compat.without_operator_modes():
+                sums = zip(self._model.parameters, self._sums, checksums(self._model.parameters))
+                self.written.update(parameter for parameter, old, new in sums if old != new)
+                (weights, buffers), self._true = self._true, None
+                self._moved_buffers = self._swap(weights, buffers)[1]
 
     def __torch_function__(
         self,
@@ -114,8 +115,9 @@ class WeightStash(TorchFunctionMode):
 
     def _swap_in(self) -> None:
         if not self._true:
-            self._true = self._swap(self._weights, self._moved_buffers)
-            self._sums = checksums(self._model.parameters)
+            with _compat.without_operator_modes():
+                self._true = self._swap(self._weights, self._moved_buffers)
+                self._sums = checksums(self._model.parameters)
 
     def _swap(
         self, weights: list[torch.Tensor], buffers: list[torch.Tensor]

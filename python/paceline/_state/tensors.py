@@ -25,6 +25,7 @@ Layer = TypeVar("Layer", bound=torch.nn.Module)
 # Minimum number of floats in a bucket, except the last: of a large and of a small model.
 _BUCKET, _MIN_BUCKET = 1 << 20, 1 << 17
 _SAMPLED_TENSORS = 16
+_gradient, _listed_in = operator.attrgetter("grad"), operator.itemgetter("params")
 _gradient_type = operator.attrgetter("grad_dtype" if hasattr(torch.Tensor, "grad_dtype") else "dtype")
 
 
@@ -145,7 +146,7 @@ class FlatModel:
 
     def buffers(self) -> list[torch.Tensor]:
         """Returns the buffers in the vector."""
-        return [buffer.data for buffer in _compat.buffers_at(self._vector_owners)]
+        return [buffer.data for buffer in _compat.buffers_at(self._vector_owners)] if self.buffer_count else []
 
     def save_buffers(self) -> Snapshot:
         """Returns a copy of `all_buffers`."""
@@ -153,6 +154,8 @@ class FlatModel:
 
     def save_forward_state(self) -> Callable[[], None]:
         """Returns a function that undoes the changes of later forward passes."""
+        if not self._owners and not self.written_in_forward:
+            return lambda: None
         buffers = self.save_buffers()
         weights = {weight: weight.detach().clone() for weight in self.written_in_forward}
 
@@ -176,7 +179,7 @@ class FlatModel:
                 )
 
     def gradients(self) -> list[torch.Tensor | None]:
-        return [parameter.grad for parameter in self.parameters]
+        return list(map(_gradient, self.parameters))
 
     def tensors(self) -> list[torch.Tensor]:
         return [*self.buffers(), *self.parameters]
@@ -274,13 +277,13 @@ class FlatModel:
 
     def has_grown(self) -> bool:
         """Updates `added`, and says whether it has a parameter."""
-        self.added.update(
-            parameter
-            for parameter in (*self.frozen.parameters, *self._lazy)
-            if parameter.requires_grad and not is_lazy(parameter)
-        )
-        groups = [group["params"] for optimizer in self._optimizers for group in optimizer.param_groups]
-        if sum(map(len, groups)) != self._listed:
+        for parameter in (*self.frozen.parameters, *self._lazy):
+            if parameter.requires_grad and not is_lazy(parameter):
+                self.added.add(parameter)
+        listed = 0
+        for optimizer in self._optimizers:
+            listed += sum(map(len, map(_listed_in, optimizer.param_groups)))
+        if listed != self._listed:
             self.added.update(
                 parameter
                 for parameter in parameters_of(*self._optimizers)
@@ -291,7 +294,7 @@ class FlatModel:
     def sample(self, tensors: int = _SAMPLED_TENSORS) -> list[torch.Tensor]:
         """Returns copies of a few fixed weights, without waiting for their device."""
         stride = max(1, len(self.parameters) // tensors)
-        return [sample_of(parameter) for parameter in self.parameters[::-stride][:tensors]]
+        return list(map(sample_of, self.parameters[::-stride][:tensors]))
 
     def still_has(self, sample: Sequence[torch.Tensor]) -> bool:
         """Compares with the result of `sample(2)`.

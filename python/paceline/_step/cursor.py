@@ -377,7 +377,10 @@ class Cursor:
         """
         division = self.setup.division
         min_samples = max(division.min_samples, self._rounded_up(self.rule.min_part))
-        return dataclasses.replace(division, min_samples=min_samples, pads_window=self.pads_windows)
+        pads_window = self.pads_windows
+        if (min_samples, pads_window) == (division.min_samples, division.pads_window):
+            return division
+        return dataclasses.replace(division, min_samples=min_samples, pads_window=pads_window)
 
     def split(self, iterations: list[Iteration]) -> list[Iteration]:
         sub_batcher = self.setup.sub_batcher

@@ -5,7 +5,6 @@ from __future__ import annotations
 import array
 import bisect
 import functools
-import itertools
 import math
 import time
 from collections.abc import Callable
@@ -16,8 +15,10 @@ import torch
 from paceline._base.backend import Assignment, Exchange, ReducedFlags, Rerouted, RunExchange, StepFlags, TensorViews
 from paceline._state import sparse_rows
 from paceline._state.flat_view import Tensors
+from paceline._state.kernel_pass import reusing_lists
 from paceline._state.tensors import FlatModel
 from paceline._step.step_loss import StepLoss
+from paceline._worker import CompleteGradients
 
 
 class GradientExchange:
@@ -57,22 +58,28 @@ class GradientExchange:
         self._unsent = len(self._model.buckets)
         self._needs_resend = False
 
-    def send_complete(self, index: int, complete: set[int], weight: SupportsFloat) -> range:
-        """Sends the buckets that the gradient at `index` completes. Returns tensors that cannot complete the next."""
+    def send_complete(self, index: int, complete: CompleteGradients, weight: SupportsFloat) -> tuple[int, int]:
+        """Sends the buckets that the gradient at `index` completes.
+
+        Returns the begin and the end of the tensors that cannot complete the next one.
+        """
         buckets = self._model.buckets
         # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
         self._needs_resend |= index >= buckets[self._unsent - 1].stop
-        while self._unsent > 1 and complete.issuperset(bucket := buckets[self._unsent - 1]):
+        while True:
+            bucket = buckets[self._unsent - 1]
+            missing = complete.first_missing(bucket.start, bucket.stop)
+            if missing < bucket.stop or self._unsent == 1:
+                # The next bucket waits at least for its first missing gradient, which usually comes last.
+                return missing + 1, bucket.stop
             self._load([parameter.grad for parameter in self._model.parameters[self._places(bucket)]], weight, True)
-        # The next bucket waits at least for its first missing gradient, which usually comes last.
-        bucket = buckets[self._unsent - 1]
-        return range(next(itertools.filterfalse(complete.__contains__, bucket), bucket.stop) + 1, bucket.stop)
 
     def outdate_sent(self) -> None:
         """The gradients or their weight change. If buckets have left, all workers make the exchange again."""
         self._needs_resend |= self._unsent < len(self._model.buckets)
 
     @torch.no_grad()
+    @reusing_lists()
     def average(
         self, weight: SupportsFloat, loss: StepLoss, flags: StepFlags, may_resend: bool = True
     ) -> tuple[float | None, ReducedFlags]:
@@ -98,7 +105,7 @@ class GradientExchange:
             *has_means, mean_loss = route.vector[: self._header].tolist()
             loss.replace(mean_loss)
             missing = max(missing, self._replace_targets(route.flat, targets, has_means[len(buffers) :], weight))
-            buffer_targets = self._buffer_targets(route.flat, buffers, own_buffers)
+            buffer_targets = () if own_buffers is None else self._buffer_targets(route.flat, buffers, own_buffers)
             route.count_overhead(self._store(route.flat, buckets[:missing], targets, buffer_targets))
         elif total == 0:  # No worker has had a sample or a token.
             for gradient in (gradient for gradient in gradients if gradient is not None):
@@ -112,8 +119,8 @@ class GradientExchange:
 
     def _send(
         self, buffers: list[torch.Tensor], gradients: Tensors, weight: SupportsFloat, loss: StepLoss, flags: StepFlags
-    ) -> tuple[Exchange, torch.Tensor]:
-        """Completes this worker's vector. Returns its route, and a copy of its buffers."""
+    ) -> tuple[Exchange, torch.Tensor | None]:
+        """Completes this worker's vector. Returns its route, and a copy of its buffers if it has some."""
         model = self._model
         while self._unsent:
             route = self._load(gradients[self._places(model.buckets[self._unsent - 1])], weight, False)
@@ -122,7 +129,7 @@ class GradientExchange:
             job = functools.partial(route.flat.load, range(len(buffers)), buffers)
             model.copier.start(job, [*buffers, *model.one_per_device])
         route.count_overhead(model.copier.wait())  # It also waits until the devices have computed the gradients.
-        own_buffers = route.flat.vector[: model.offsets[len(buffers)]].clone()
+        own_buffers = route.flat.vector[: model.offsets[len(buffers)]].clone() if buffers else None
         header = [1.0] * len(buffers) + [0.0 if gradient is None else 1.0 for gradient in gradients] + [float(loss)]
         values = torch.frombuffer(array.array("f", header), dtype=torch.float32)
         route.vector[: self._header].copy_(values, non_blocking=True)
@@ -206,8 +213,6 @@ class GradientExchange:
         Even a mean of equal values has a rounding error, which must not change a constant such as a mask. The
         mean of the lowest float32 may even be infinite.
         """
-        if not buffers:
-            return ()
         mean, offsets = flat.vector[: len(own)], self._model.offsets
         is_same = torch.isclose(mean.nan_to_num(math.nan), own.nan_to_num(math.nan), rtol=1e-6, atol=0)
         torch.where(is_same, own, mean, out=mean)

@@ -1,8 +1,8 @@
 """Averages the gradients of all workers after a backward pass, before the script looks at them.
 
-PyTorch calls `_on_gradient` for each parameter, and `_on_backward_end` at the end of the pass. These hooks decide when
-`gradient_exchange.py` sends the buckets, and `complete_backward` waits for the mean. Read on in `update_guard.py`,
-where the script calls its optimizer.
+PyTorch calls `_on_gradient` for each parameter that may start some work, and `_on_backward_end` at the end of the
+pass. These hooks decide when `gradient_exchange.py` sends the buckets, and `complete_backward` waits for the mean.
+Read on in `update_guard.py`, where the script calls its optimizer.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from paceline._step.memory import Accumulator
 from paceline._step.read_watch import ReadWatch
 from paceline._step.skips import SkipTracker
 from paceline._step.step_loss import StepLoss, Term
+from paceline._worker import CompleteGradients
 
 Hook = TypeVar("Hook")
 
@@ -95,16 +96,15 @@ class GradientAverager:
         self.exchange = GradientExchange(model, self._fetch_scale)
         self.norms = NormCheck(model)
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
-        self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
+        self._complete = CompleteGradients(len(model.names))  # Its quiet tensors cannot start any work now.
         self._weight: SupportsFloat = 1.0
         self._pending_weight = 1.0
         self._has_had_backward = False
         self.hooks = contextlib.ExitStack()
         self.hooks.callback(self.abandon_backward)
         for index, parameter in enumerate(model.parameters, model.buffer_count):
-            self._hook(
-                parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index)
-            )
+            hook = functools.partial(self._complete.hook, self._on_gradient, index)
+            self._hook(parameter, parameter.register_post_accumulate_grad_hook, hook)
         self._scales = False
         if scales:
             self.apply_factors()
@@ -136,9 +136,10 @@ class GradientAverager:
 
         Only the first and the last parameter are watched.
         """
-        return self.backward_passes > 0 and any(
-            all(float(norm) > 0 for norm in norms) for norms in self._was_kept.values()
-        )
+        for norms in self._was_kept.values() if self.backward_passes else ():
+            if 0 not in norms and all(float(norm) > 0 for norm in norms):
+                return True
+        return False
 
     @property
     def has_changed_pending(self) -> bool:
@@ -161,8 +162,8 @@ class GradientAverager:
         self.exchange.begin(exchange, assignment)
         self.norms.begin(check_norm, assignment)
         self._complete.clear()  # An exception may have ended the last backward pass.
-        self._quiet = range(0)  # Tensors whose gradients cannot start any work now. Their hooks return at once.
-        self._was_kept: dict[torch.Tensor, list[SupportsFloat]] = {}  # Norms of the gradients before each pass.
+        # Norms of the gradients before each pass, by the id of their parameter.
+        self._was_kept: dict[int, list[SupportsFloat]] = {}
         self._pending: dict[int, tuple[int, int]] = {}  # `_fingerprints` after a backward pass without an exchange.
         self.accumulator: Accumulator | None = None
         self.skip_tracker: SkipTracker | None = None
@@ -190,7 +191,7 @@ class GradientAverager:
         """Records the norm that `.grad` has before this backward pass, for `adds_to_earlier_step`."""
         if not self.exchange.own:
             return
-        norms = self._was_kept.setdefault(parameter, [])
+        norms = self._was_kept.setdefault(id(parameter), [])
         if 0 in norms:  # The script has cleared the gradient in this step already.
             return
         if parameter.grad is None:
@@ -202,13 +203,10 @@ class GradientAverager:
         else:  # Reading the norm now would wait for the device.
             norms.append(transfers.number(_compat.total_norm([gradient])))
 
-    def _on_gradient(self, index: int, _: torch.Tensor) -> None:
-        if index in self._quiet:
-            self._complete.add(index)
-            return
+    def _on_gradient(self, index: int) -> None:
         exchange = self.exchange
         with self._lock:
-            if not self._complete:
+            if not self._complete.has_any:
                 _compat.after_backward(self._on_backward_end)
                 if self.is_open:
                     self._reads.disarm()
@@ -218,14 +216,13 @@ class GradientAverager:
             if self.on_gradient and not (self.deferred or self.accumulator):
                 self.on_gradient(index)
             elif exchange.overlaps and exchange.own and not (self.deferred or self.is_failed or self.accumulator):
-                self._quiet = range(0)  # No hook of another thread is quiet while its bucket leaves.
-                self._quiet = exchange.send_complete(index, self._complete, self._sent_weight)
+                self._complete.set_quiet(0, 0)  # No hook of another thread is quiet while its bucket leaves.
+                self._complete.set_quiet(*exchange.send_complete(index, self._complete, self._sent_weight))
             else:
-                self._quiet = range(len(self._model.names))
+                self._complete.set_quiet(0, len(self._model.names))
 
     def _on_backward_end(self) -> None:
         self._complete.clear()
-        self._quiet = range(0)
         self.backward_passes += 1
         self._has_had_backward = True
         self.loss.end_pass(self.factor, self.weight if self.accumulator else 1.0)
@@ -271,16 +268,18 @@ class GradientAverager:
             self.exchange.outdate_sent()
         if self.on_exchange:
             self.on_exchange()
-        with torch.inference_mode(False):  # The exchange may make tensors that later steps write to.
+        modes = _compat.without_operator_modes() if self.is_audit_only else contextlib.nullcontext()
+        with torch.inference_mode(False), modes:  # The exchange may make tensors that later steps write to.
             self.average()
 
     def abandon_backward(self) -> None:
         """No use of a gradient ends the open exchange any more."""
-        self._reads.disarm()
+        if self.is_open:
+            self._reads.disarm()
         self.is_open, self._writes = False, None
 
     def _count_writes(self) -> int:
-        return _compat.count_writes(parameter.grad for parameter in self._watched if parameter.grad is not None)
+        return _compat.count_writes([one for parameter in self._watched if (one := parameter.grad) is not None])
 
     def work_time(self) -> float:
         """Reads a clock that stops while this worker waits for a mean, in seconds.
@@ -398,4 +397,4 @@ class GradientAverager:
         return float(self._fetch_scale())
 
     def _fetch_scale(self) -> SupportsFloat:
-        return transfers.number(_compat.only_loss_scale(self._scalers))
+        return transfers.number(_compat.only_loss_scale(self._scalers)) if self._scalers else 1.0

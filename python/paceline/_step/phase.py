@@ -25,7 +25,7 @@ from paceline._step.watchers.partitioned import BatchNormRefusal, ClassWeights, 
 from paceline._step.watchers.pushed_loss import PushedLoss
 from paceline._step.watchers.server_fit import ServerFit
 from paceline._step.watchers.shared_rate import SharedRate
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import Listeners, Watcher
 from paceline._step.watchers.weight_copies import WeightCopies
 from paceline._step.window import Window
 
@@ -48,6 +48,7 @@ class OpenPhase:
         self.losses = LossWeigher(setup, backend)
         backward_writes = BackwardWrites(replica.model)
         self.shared_rate = SharedRate(setup, backend, replica, self.gradients, counters)
+        self.listeners = Listeners(lambda: self.watchers)
         self.watchers: list[Watcher] = [
             counters,
             SkipWatch(backend),
@@ -56,7 +57,7 @@ class OpenPhase:
             writes,  # Its copy must not count as time of the auditor's pass.
             self.auditor,
             backward_writes,
-            BackwardEvents(setup, self.gradients, backward_writes, lambda: self.watchers),
+            BackwardEvents(setup, self.gradients, backward_writes, self.listeners),
             FrequencyScaling(setup, backend, replica.model),
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),

@@ -64,7 +64,7 @@ from paceline._step.watchers import diagnostics
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.sums import LossReport, SchedulerWatch
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import Listeners, Watcher
 from paceline._step.window import Kind, Window
 from paceline._worker import TelemetrySender
 from paceline.errors import InvalidArgument
@@ -92,6 +92,9 @@ class Session:
         self.process_watchers: list[Watcher] = []  # They change the whole process, so only its own session has some.
         self.succession: Succession | None = None  # The same holds for this one.
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
+        self._listeners = Listeners(
+            lambda: [self.loss_report, self.scheduler_watch, self.variables, *self.process_watchers]
+        )
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
         # Models of this script's finished trainings.
@@ -106,6 +109,7 @@ class Session:
         self._update_guard.on_update = None
         self._paused: Step | None = None  # Step that waits for its repeat, or until a dummy window has ended.
         self.has_committed = True  # Whether the last window has moved the replica.
+        self._following: Step | None = None  # Step that directly follows another one, until its first iteration.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
     @staticmethod
@@ -304,6 +308,7 @@ class Session:
             return self.dummy_window()
         if window:
             step = self._join().new_step(window)
+            self._following = step if last and self.setup.has_own_loop else None
             self._open(step)
             return self._check_schedulers(step) or self._catch_up(step) or window
         return self._catch_up(None) or self._end_loop(last, or_dummy)
@@ -378,7 +383,7 @@ class Session:
         self.step = step
         self.cursor.enter_loop()
         step.begin_window()
-        for watcher in self._watchers:
+        for watcher in self._listening("begin_window"):
             watcher.begin_window(step)
         saving.publish(*self.position)
         return step.window
@@ -388,11 +393,11 @@ class Session:
 
         Read the iterations in their order.
         """
-        assert self.setup.reader
+        assert self.setup.reader is not None
         if self.step:
-            for watcher in self._watchers:
+            for watcher in self._listening("begin_read"):
                 watcher.begin_read(self.step, one)
-        if self.window and self.window.kind in (Kind.AUDIT_PASS, Kind.DRY_AUDIT_PASS):
+        if self.step and self.step.window.kind in (Kind.AUDIT_PASS, Kind.DRY_AUDIT_PASS):
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(
             self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one))
@@ -410,12 +415,14 @@ class Session:
         It ends with the next one, or with the window.
         """
         assert self.step
-        self.step.complete_backward()
-        for watcher in self._watchers:
-            watcher.end_iteration(self.step)
+        if self.step is not self._following:  # Otherwise the script has not run since the last iteration has ended.
+            self.step.complete_backward()
+            for watcher in self._listening("end_iteration"):
+                watcher.end_iteration(self.step)
+        self._following = None
         self.recorder.begin_iteration(self.step, one)
         self.step.begin_iteration(one)
-        for watcher in self._watchers:
+        for watcher in self._listening("begin_iteration"):
             watcher.begin_iteration(self.step, one)
         return self.step
 
@@ -457,11 +464,12 @@ class Session:
         if step := self.step:
             step.complete_backward()
             self.step = None
-            for watcher in self._watchers:
+            for watcher in self._listening("end_iteration"):
                 watcher.end_iteration(step)
+            for watcher in self._listening("end_window"):
                 watcher.end_window(step)
             step.end_window(self.recorder.end_window)
-            for watcher in self._watchers:
+            for watcher in self._listening("after_window"):
                 watcher.after_window(step)
             self.has_committed = step.may_commit
             if step.needs_whole_repeat:
@@ -654,8 +662,8 @@ class Session:
     def position(self) -> saving.LoopPosition:
         """The script's position, for `paceline.save`."""
         epoch = self.setup.phase.training * ENDLESS + self.cursor.epoch
-        if self.window:
-            return saving.LoopPosition(epoch, self.window.step)
+        if self.step:
+            return saving.LoopPosition(epoch, self.step.window.step)
         return saving.LoopPosition(epoch, self.progress.step if self.cursor.is_in_epoch else saving.AFTER_LOOP)
 
     @property
@@ -664,19 +672,23 @@ class Session:
 
     @property
     def backend(self) -> Backend:
-        return self._join().backend
+        return (self.phase or self._join()).backend
 
     @property
     def replica(self) -> Replica:
-        return self._join().replica
+        return (self.phase or self._join()).replica
 
     @property
     def gradients(self) -> GradientAverager:
-        return self._join().gradients
+        return (self.phase or self._join()).gradients
 
     @property
     def losses(self) -> LossWeigher:
         return self._join().losses
+
+    def _listening(self, event: str) -> list[Watcher]:
+        """Returns those of `_watchers` that need this event of each step."""
+        return self.phase.listeners[event] + self._listeners[event] if self.phase else []
 
     @property
     def _watchers(self) -> list[Watcher]:

@@ -61,6 +61,7 @@ class Step:
         self.is_call_dropped = False
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._iteration: Iteration | None = None
+        self.allows_update = True  # False inside an iteration that must not update.
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
         self._suppressed_updates = 0  # Optimizer calls in iterations that must not update.
         self._is_irreversible = window.start is not Start.REPEATABLE
@@ -84,8 +85,9 @@ class Step:
     @property
     def is_aborted(self) -> bool:
         """Whether the run repeats this step. That is known from the failed exchange on."""
-        may_abort = self.needs_whole_repeat or not self._counts_if_failed
-        return may_abort and not self._is_irreversible and self.is_failed
+        if self._is_irreversible or not self.is_failed:
+            return False
+        return self.needs_whole_repeat or not self._counts_if_failed
 
     @property
     def needs_whole_repeat(self) -> bool:
@@ -98,7 +100,7 @@ class Step:
     @property
     def may_commit(self) -> bool:
         """Whether the present iteration may move the replica."""
-        return self.window.traits.commits and self.allows_update and not self.is_aborted
+        return self.window.traits.commits and self.allows_update and (self._is_irreversible or not self.is_aborted)
 
     @property
     def counts(self) -> bool:
@@ -131,10 +133,6 @@ class Step:
         return self.window.start is Start.REPEATABLE and self._gradients.adds_to_earlier_step
 
     @property
-    def allows_update(self) -> bool:
-        return self._iteration is None or self._iteration.updates
-
-    @property
     def ends_window(self) -> bool:
         """Whether the present iteration is the window's last.
 
@@ -147,7 +145,7 @@ class Step:
 
     def begin_window(self) -> None:
         window = self.window
-        self.has_updated, self._iteration = False, None
+        self.has_updated, self._iteration, self.allows_update = False, None, True
         check_norm = on_gradient = None
         if window.assignment and self._has_gradient:
             check_norm, on_gradient = window.assignment.check_norm, window.assignment.on_gradient
@@ -175,7 +173,7 @@ class Step:
         if self._setup.order and one is not self._iteration:  # A script may look at its first batch before it trains.
             self._skip_tracker.begin_iteration(self._gradients.backward_passes)
         self._iteration, gradients = one, self._gradients
-        self.has_stepped = False
+        self.has_stepped, self.allows_update = False, one.updates
         if gradients.has_changed_pending:
             text = "the script changes its gradients between two batches of a step, where a worker has only its own"
             self._backend.report(Effect.UNCHECKED, "early_clipping", f"{text}. Clip them just before optimizer.step()")
@@ -398,7 +396,7 @@ class Step:
             gradients.backward_passes
         )
         is_failed = gradients.is_failed
-        self._iteration, self._has_failed = None, is_failed
+        self._iteration, self._has_failed, self.allows_update = None, is_failed, True
         if not self.may_commit or not self._has_gradient:
             self._roll_back()
         if self.counts:

@@ -206,12 +206,11 @@ class Recorder:
         if step.is_aborted:
             self._open = []
             return
-        is_made = step.has_updated or is_failed
+        is_made, progress = step.has_updated or is_failed, session.progress
         if not is_failed and not window.assignment.is_replay:
-            self._before = self._weight, session.progress.updates if is_made else None
+            self._before = self._weight, progress.updates if is_made else None
         if is_made:
-            self._close(session.progress.updates)
-        progress = session.progress
+            self._close(progress.updates)
         if step.has_updated and progress.period > 1:
             self._lead = progress.updates - (progress.step - progress.run_start) // progress.period
         # Until the run knows the period, it takes each batch for an optimizer step.

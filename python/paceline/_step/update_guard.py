@@ -107,7 +107,7 @@ class UpdateGuard:
         rates: list[tuple[dict[str, object], float | torch.Tensor]] = []
 
         def begin_update() -> bool:
-            if not self._may_update(optimizer):
+            if not self._may_update(optimizer, has_script_run=closure is not None):
                 return False
             if session.phase and session.step:
                 factor = session.step.rate_factor(optimizer)
@@ -137,7 +137,7 @@ class UpdateGuard:
                 with torch.enable_grad():
                     result = closure() if closure else None
             elif session.phase and session.step and session.step.pushes:
-                push = functools.partial(self._may_update, optimizer)
+                push = functools.partial(self._may_update, optimizer, has_script_run=True)
                 result = session.phase.step_hooks.step(optimizer, push, args, kwargs)
             elif closure is None:
                 result = original(*args, **kwargs) if begin_update() else None
@@ -160,16 +160,17 @@ class UpdateGuard:
         self._announce_update()
         return self._session.step is None or self._session.step.allows_update
 
-    def _may_update(self, optimizer: Optimizer) -> bool:
+    def _may_update(self, optimizer: Optimizer, has_script_run: bool) -> bool:
         """The gradients are complete. Returns whether the optimizer applies them."""
-        self._announce_update()  # A closure may have changed the settings.
+        if has_script_run:  # A closure or a hook may have changed the settings.
+            self._announce_update()
         return self._session.step is None or self._session.step.may_update(optimizer)
 
     def _announce_update(self) -> None:
         phase, step = self._session.phase, self._session.step
         if phase and step:
             step.complete_backward()
-            for watcher in phase.watchers:
+            for watcher in phase.listeners["before_update"]:
                 watcher.before_update(step)
 
     def _after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
@@ -181,7 +182,7 @@ class UpdateGuard:
             return step.count_scaler_update()
         if phase and step:
             step.count_update(was_allowed)
-            for watcher in phase.watchers:
+            for watcher in phase.listeners["after_update"]:
                 watcher.after_update(step, optimizer)
         else:
             self._count_update_outside_loop(optimizer)

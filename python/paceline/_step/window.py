@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import functools
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -82,6 +81,10 @@ class Window:
         One iteration or more.
     assignment, task
         The run's assignment, and the audit's task. The kind's `Traits` say which of them the window has.
+    weight
+        Samples of all iterations, in batches of the script.
+    trains
+        Whether it has samples that go into the model.
     """
 
     kind: Kind
@@ -95,36 +98,27 @@ class Window:
     audit: Audit = Audit()
     task: AuditTask | None = None
     audited_batches: int = 0  # Batches in the window of a dry run.
+    traits: Traits = dataclasses.field(init=False)
+    weight: float = dataclasses.field(init=False)
+    trains: bool = dataclasses.field(init=False)
+    counts: bool = dataclasses.field(init=False)
+    is_dry_run: bool = dataclasses.field(init=False)
 
     def __post_init__(self) -> None:
-        assert self.traits.assigned == (self.assignment is not None)
-        assert self.traits.measures == (self.task is not None)
-
-    @functools.cached_property
-    def traits(self) -> Traits:
-        return _TRAITS[self.kind]
-
-    @property
-    def trains(self) -> bool:
-        """Whether it has samples that go into the model."""
-        return self.traits.trains and self.weight > 0
-
-    @property
-    def counts(self) -> bool:
-        return self.traits.counts
-
-    @property
-    def is_dry_run(self) -> bool:
-        return self.kind in (Kind.DRY_AUDIT_PASS, Kind.CALIBRATION)
+        traits, weight = _TRAITS[self.kind], sum([iteration.weight for iteration in self.iterations])
+        assert traits.assigned == (self.assignment is not None)
+        assert traits.measures == (self.task is not None)
+        vars(self).update(
+            traits=traits,
+            weight=weight,
+            trains=traits.trains and weight > 0,
+            counts=traits.counts,
+            is_dry_run=self.kind in (Kind.DRY_AUDIT_PASS, Kind.CALIBRATION),
+        )
 
     @property
     def is_dummy(self) -> bool:
         return not (self.traits.assigned or self.traits.measures)
-
-    @functools.cached_property
-    def weight(self) -> float:
-        """Samples of all iterations, in batches of the script."""
-        return sum(iteration.weight for iteration in self.iterations)
 
     @property
     def parts(self) -> Sequence[Part]:

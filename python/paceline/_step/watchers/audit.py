@@ -111,7 +111,8 @@ class _AuditPass:
 
     def _sketch_gradients(self) -> torch.Tensor:
         began = self._gradients.work_time()
-        result = sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+        with _compat.without_operator_modes():
+            result = sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
         self.sketch_seconds += self._gradients.work_time() - began
         return result
 

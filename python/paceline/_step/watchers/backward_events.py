@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 
 from paceline._data.division import Iteration
 from paceline._patches import backward
@@ -11,20 +11,20 @@ from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.backward_writes import BackwardWrites
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import Listeners, Watcher
 
 
 class BackwardEvents(Watcher):
-    """Gives the loss to `gradients`, and sends `before_backward` to the `watchers`."""
+    """Gives the loss to `gradients`, and sends `before_backward` to the `listeners`."""
 
     def __init__(
         self,
         setup: Setup,
         gradients: GradientAverager,
         writes: BackwardWrites,
-        watchers: Callable[[], Sequence[Watcher]],
+        listeners: Listeners,
     ) -> None:
-        self._setup, self._gradients, self._writes, self._watchers = setup, gradients, writes, watchers
+        self._setup, self._gradients, self._writes, self._listeners = setup, gradients, writes, listeners
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         backward.observe(self._around)
@@ -40,7 +40,8 @@ class BackwardEvents(Watcher):
         setup, roots = self._setup, call.roots
         if setup.order and not setup.logs_whole_loss:
             self._gradients.announce_loss(call.loss)
-        with self._writes.around_backward():
-            for watcher in self._watchers() if setup.division.batch_size else ():
-                watcher.before_backward(roots)
-            yield
+        marks = self._writes.begin_backward()
+        for watcher in self._listeners["before_backward"] if setup.division.batch_size else ():
+            watcher.before_backward(roots)
+        yield
+        self._writes.end_backward(marks)

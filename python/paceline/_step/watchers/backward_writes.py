@@ -5,8 +5,7 @@ Such an update uses the gradient of one worker's samples, and the run can neithe
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
+from collections.abc import Sequence
 from typing import NoReturn
 
 
@@ -41,13 +40,14 @@ class BackwardWrites(Watcher):
         # An audit's pass swaps the weights.
         self._reads_bits = step.window.trains and self._windows.bit_count() == 1
 
-    @contextlib.contextmanager
-    def around_backward(self) -> Iterator[None]:
-        model = self._model
-        model.check_buffer_sizes()  # The backward pass may send them.
-        before = self._marks()
-        yield
-        after = self._marks()
+    def begin_backward(self) -> Sequence[object]:
+        """Returns the argument for `end_backward`."""
+        if self._model.buffer_count:
+            self._model.check_buffer_sizes()  # The backward pass may send them.
+        return self._marks()
+
+    def end_backward(self, before: Sequence[object]) -> None:
+        model, after = self._model, self._marks()
         if before == after:
             return
         for name, weight, old, new in zip(model.names[model.buffer_count :], model.parameters, before, after):

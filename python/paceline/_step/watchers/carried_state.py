@@ -39,6 +39,8 @@ class CarriedState(Watcher):
             self._hooks.enter_context(_copies.hidden_hook(handle))
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
+        if self._iterations > _WATCHED_ITERATIONS:
+            return
         self._iterations += 1
         window = step.window
         is_whole = window.trains and window.weight >= window.accumulation(self._setup)

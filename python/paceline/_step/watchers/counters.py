@@ -112,7 +112,8 @@ class CounterWatch(Watcher):
     def end_window(self, step: Step) -> None:
         """The diagnostic must reach the run before the step does, because the run may end with it."""
         window = step.window
-        self._private.compare_weights()
+        if not (window.trains and step.may_commit):  # Otherwise the commit samples the same weights.
+            self._private.compare_weights()
         if window.is_dry_run:
             if self._setup.has_own_loop:
                 self._tracker.count_dry_run(window)
@@ -126,6 +127,7 @@ class CounterWatch(Watcher):
 
     def after_window(self, step: Step) -> None:
         self._step = None
+        self._private.compare_weights(self._replica.trained_sample())
         self._tracker.count_outcome(step)
         self._dependencies.after_window(step)
         if step.window.traits.assigned:

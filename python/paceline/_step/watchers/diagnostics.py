@@ -117,7 +117,7 @@ class CopyWatch(Watcher):
         # The run reads only from its own copy.
         if setup.stream and setup.loader is not None and _compat.has_processes(setup.loader):
             setup.stream.note_other_loop()
-        if not self._replicates or not setup.reader:
+        if not self._replicates or setup.reader is None:
             return
         persistence = setup.reader.persistence
         if persistence and persistence.unchecked_reason:

@@ -22,7 +22,7 @@ class FrozenWatch(Watcher):
 
     def end_window(self, step: Step) -> None:
         self._windows += 1
-        if self._windows.bit_count() == 1 or step.window.is_last(self._setup):
+        if self._model.frozen.owners and (self._windows.bit_count() == 1 or step.window.is_last(self._setup)):
             self._check()
 
     def leave_loop(self) -> None:

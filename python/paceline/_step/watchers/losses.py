@@ -28,6 +28,8 @@ _FIRST_WINDOWS = 8  # Windows that may wait for the device, and read the whole g
 
 _thread = threading.local()  # Its `weigher` is set during an iteration.
 
+_Weight = float | torch.Tensor  # It is a tensor if reading it would wait for a device.
+
 
 class _Mean(NamedTuple):
     """One call of `cross_entropy` or `nll_loss` that takes a mean."""
@@ -55,6 +57,14 @@ class _Mean(NamedTuple):
         return float((sums.std() / sums.mean()).nan_to_num() / samples**0.5)
 
 
+def _mean_denominator(terms: list[_Mean], factor: float) -> _Weight:
+    known = [term.on_host for term in terms if isinstance(term.on_host, float)]
+    if len(known) == len(terms):
+        return max(sum(known) / len(known) * factor, _NO_LABELS)
+    mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
+    return (mean * factor).clamp(min=_NO_LABELS)
+
+
 def _concatenated(terms: list[_Mean]) -> _Mean:
     """Returns the mean over the labels of all terms."""
     return terms[0]._replace(
@@ -72,7 +82,7 @@ class _Passes:
     samples: int
     are_several: bool = False
     terms: list[_Mean] = dataclasses.field(default_factory=list)
-    weights: list[torch.Tensor] = dataclasses.field(default_factory=list)  # One for each pass with terms.
+    weight: _Weight | None = None  # Sum over the passes with terms.
     is_weighed: bool = False
 
 
@@ -97,7 +107,7 @@ class LossWeigher(Watcher):
         # Whether a call of `paceline.weight` could help.
         self._can_advise = setup.has_own_loop or setup.division.accumulation == 1
         self._seen: list[_Passes] = []  # This window's passes with terms.
-        self._weights: list[torch.Tensor] = []  # Weights of this window's sub-batches.
+        self._weight: _Weight | None = None  # Sum over this window's sub-batches.
         self._windows = 0
         self._is_mixed = False  # Whether the loss has other terms that depend on the samples.
         self._has_terms = False  # Whether the last iteration has had a cross entropy.
@@ -146,18 +156,18 @@ class LossWeigher(Watcher):
         counts = labels.long() != ignored
         of_labels = counts if weights is None else weights.detach().float()[labels.long() * counts] * counts
         denominator = of_labels.sum()
+        node = cast("_MarkedNode | None", loss.grad_fn)
+        on_host = transfers.number(denominator) if node and self._needs_weight() else denominator
         # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
-        if self._iteration.weight < 1:
+        if self._iteration.weight < 1 and not (isinstance(on_host, float) and on_host):
             is_empty = denominator == 0
             loss.detach().masked_fill_(is_empty, 0)
             if weights is not None and inputs.grad_fn:
                 inputs.register_hook(
                     lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0)
                 )
-        node = cast("_MarkedNode | None", loss.grad_fn)
         if node:
             is_compiled = self._step.window.traits.measures and _compat.is_in_compiled_function()
-            on_host = transfers.number(denominator) if self._needs_weight() else denominator
             node.metadata[_CROSS_ENTROPY] = _Mean(denominator, on_host, of_labels, weights is not None, is_compiled)
             self._has_terms = True
 
@@ -177,7 +187,7 @@ class LossWeigher(Watcher):
 
     def pause_window(self, step: Step) -> None:
         """Judges the window's weights. An exchange has waited for the device already."""
-        seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
+        seen, self._seen, self._weight, _thread.weigher = self._seen, [], None, None
         if seen:
             self._windows += 1
         if not self._setup.checked_batch or not self._may_wait_for_device(step):
@@ -246,14 +256,14 @@ class LossWeigher(Watcher):
             if not is_needed or not division.keeps_iterations or self._setup.has_one_exchange:
                 return False
             step.defer_exchange(0)
-        mean = torch.stack([term.denominator.to(terms[0].denominator.device, torch.float32) for term in terms]).mean()
-        weight = (mean * (one.weight / self._samples)).clamp(min=_NO_LABELS)
+        weight = _mean_denominator(terms, one.weight / self._samples)
         if division.accumulation == 1 and len(step.window.iterations) > 1 and one.ends_batch is None:
-            self._weights.append(weight)  # An adapter adds up these sub-batches by their samples.
-            step.weigh(torch.stack(self._weights).sum())
+            # An adapter adds up these sub-batches by their samples.
+            self._weight = weight if self._weight is None else self._weight + weight
+            step.weigh(self._weight)
             return False
-        self._passes.weights.append(weight)
-        step.weigh(functools.reduce(torch.add, self._passes.weights))
+        self._passes.weight = weight if self._passes.weight is None else self._passes.weight + weight
+        step.weigh(self._passes.weight)
         return True
 
     def _handle_uneven(self, step: Step, one: Iteration, terms: list[_Mean], is_weighed: bool) -> None:

@@ -48,9 +48,10 @@ class NoiseWatch(Watcher):
         self._may_be_last = False  # Whether the loop may end with this window.
 
     def begin_window(self, step: Step) -> None:
-        setup, window = self._setup, step.window
-        self._may_be_last = not isinstance(setup.order, Order) or window.is_last(setup)
-        self._scales = self._fetch_scales()
+        setup = self._setup
+        if self._scalers:
+            self._may_be_last = not isinstance(setup.order, Order) or step.window.is_last(setup)
+            self._scales = self._fetch_scales()
         if isinstance(setup.order, Stream) and setup.order.has_lost_samples:
             self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
 
@@ -79,7 +80,8 @@ class NoiseWatch(Watcher):
     def end_window(self, step: Step) -> None:
         self._compare()
         self._check_norms(step.window)
-        self._note_scales(step.window)
+        if self._scalers:
+            self._note_scales(step.window)
         self._windows += 1
 
     def leave_loop(self) -> None:
@@ -100,7 +102,7 @@ class NoiseWatch(Watcher):
         return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
 
     def _check_norms(self, window: Window) -> None:
-        if self._has_norm() and window.trains and not self._is_whole(window):
+        if (self._norms or self._has_own_norm) and self._has_norm() and window.trains and not self._is_whole(window):
             self._report(
                 Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share"
             )
@@ -162,7 +164,10 @@ class NoiseWatch(Watcher):
         before, self._states, order = self._states, [], self._setup.order
         if not before:
             return
-        moved = {number for number, (old, new) in enumerate(zip(before, self._read_states())) if old != new}
+        after = self._read_states()
+        if before == after and not (self._rnns and self._has_rnn_dropout()):
+            return
+        moved = {number for number, (old, new) in enumerate(zip(before, after)) if old != new}
         if not moved and not self._has_rnn_dropout():
             return
         if isinstance(order, Order):

@@ -37,20 +37,20 @@ class PrivateState:
         if not window.traits.measures:  # An audit swaps the weights.
             self._expected = self._replica.model.sample(2)
 
-    def compare_weights(self) -> None:
+    def compare_weights(self, sample: list[torch.Tensor] | None = None) -> None:
         """Notices weights that change outside `optimizer.step()`.
 
-        A wrapper such as Lookahead changes them from a state of its own.
+        A wrapper such as Lookahead changes them from a state of its own. The caller may have a fresh `sample`.
         """
         if self._expected:
-            self._pairs += [(old, new.to(old)) for old, new in zip(self._expected, self._replica.model.sample(2))]
+            self._pairs += zip(self._expected, sample or self._replica.model.sample(2))
         self._expected = []
         if len(self._pairs) >= _MAX_PAIRS:
             self._compare_pairs()
 
     def _compare_pairs(self) -> None:
         """Compares the samples of many steps at once, because each operator costs a short step time."""
-        pairs, self._pairs = self._pairs, []
+        pairs, self._pairs = [(old, new.to(old)) for old, new in self._pairs], []
         for positions in stackable(old for old, _ in pairs):
             old, new = map(torch.stack, zip(*(pairs[position] for position in positions)))
             differs = (old.nan_to_num() != new.nan_to_num()).any()

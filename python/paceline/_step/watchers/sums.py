@@ -226,8 +226,10 @@ class SchedulerWatch(Watcher):
             self._report_uncompared()
 
     def end_window(self, step: Step) -> None:
+        if not self._open:
+            return
         own, winner = self._session.gradients.schedule_flags, self._session.gradients.reduced_schedule_flags
-        if self._open and own.priority and winner.priority:
+        if own.priority and winner.priority:
             if own.priority != winner.priority:  # Otherwise the reduced flags may be this worker's own.
                 self._has_compared = True
             names = " and ".join(sorted({name for name, _ in self._open}))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import torch
 from torch.autograd.graph import Node
@@ -58,3 +58,15 @@ class Watcher:
 
     def close(self) -> None:
         """The phase or the process ends. The watcher removes its hooks."""
+
+
+class Listeners(dict[str, list[Watcher]]):
+    """For the name of an event, the watchers that override its method. Most watchers need few of a step's events."""
+
+    def __init__(self, watchers: Callable[[], Sequence[Watcher]]) -> None:
+        self._watchers = watchers
+
+    def __missing__(self, event: str) -> list[Watcher]:
+        ignored = getattr(Watcher, event)
+        self[event] = [watcher for watcher in self._watchers() if getattr(type(watcher), event) is not ignored]
+        return self[event]

@@ -37,7 +37,7 @@ class WeightCopies(Watcher):
         self._steps = 0
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
-        if self._is_settled or not step.counts or (self._steps + 1).bit_count() != 1:
+        if self._is_settled or (self._steps + 1).bit_count() != 1 or not step.counts:
             return
         for holder in [*self._replica.unknown_optimizers, *_calling_wrappers()]:
             if name := _copied_parameter(holder, self._replica.model):
