@@ -165,7 +165,8 @@ def after_backward(callback: Callable[[], None]) -> None:
 
 def on_gradient(tensor: torch.Tensor, hook: Callable[[torch.Tensor], None]) -> torch.utils.hooks.RemovableHandle:
     """Does what `register_hook` does, but PyTorch does not warn that a pickle of the tensor lacks the hook."""
-    return tensor.register_hook(torch.utils.hooks.unserializable_hook(functools.partial(hook)))
+    marked = torch.utils.hooks.unserializable_hook(functools.partial(hook))
+    return cast("torch.utils.hooks.RemovableHandle", tensor.register_hook(marked))
 
 
 @contextlib.contextmanager
@@ -579,7 +580,7 @@ def is_numpy_seeded() -> bool:
 
 def numpy_twister_bytes() -> bytes:
     """Returns the words and the position of NumPy's global Mersenne Twister. It is empty for any other generator."""
-    generator = numpy.random.mtrand._rand._bit_generator  # type: ignore[attr-defined]
+    generator = numpy.random.mtrand._rand._bit_generator
     is_twister = type(generator) is numpy.random.MT19937
     return ctypes.string_at(generator.ctypes.state_address, _TWISTER_BYTES) if is_twister else b""
 

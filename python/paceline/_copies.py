@@ -24,7 +24,7 @@ _ABSENT = object()
 def subclass(obj: object, name: str, member: object) -> type:
     """Returns a subclass for this one object. Its copies, and new objects of its type, get the original class."""
     kind: Any = type(obj)
-    original = vars(kind).get("_original_class", kind)
+    original: Any = vars(kind).get("_original_class", kind)
     identity = id(obj)  # Only a garbage collection frees a class, and the object must not wait for that.
 
     def reduce(own: object, protocol: int) -> object:
@@ -39,7 +39,7 @@ def subclass(obj: object, name: str, member: object) -> type:
         original.__init__(detach(own), *args, **kwargs)
 
     def detach(other: object) -> object:
-        if id(other) != identity and vars(type(other)).get("_original_class") is original:
+        if id(other) != identity and "_original_class" in vars(type(other)):
             set_class(other, original)
         return other
 
@@ -97,7 +97,8 @@ class _Reducer:
         return remove
 
     def __call__(self, owner: Any, protocol: int) -> tuple[object, ...]:
-        parts, values = list(type(owner).__reduce_ex__(owner, protocol)), dict(reversed(self._entries))
+        kind: Any = type(owner)
+        parts, values = list(kind.__reduce_ex__(owner, protocol)), dict(reversed(self._entries))
 
         def restored(items: Any) -> dict[object, object]:
             found = ((key, values[key]() if key in values else value) for key, value in items)

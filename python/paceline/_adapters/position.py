@@ -60,7 +60,8 @@ class LoaderPosition:
 
         Returns the batches that the first epoch leaves out, or None if the framework's own count holds.
         """
-        order, loader = self._order, self._loader
+        order = self._order
+        loader: Any = self._loader
         state = _compat_torchdata.loaded_state(loader)
         if not (order and state and _compat_torchdata.batches_in(state)) or _compat_torchdata.is_finished(state):
             return None

@@ -117,7 +117,7 @@ class Generators:
 
     def states(self) -> list[GeneratorState]:
         """Returns the states in a form that `state.pack` takes."""
-        first = [torch.default_generator.get_state(), random.getstate(), _global_numpy.state()]
+        first: list[GeneratorState] = [torch.default_generator.get_state(), random.getstate(), _global_numpy.state()]
         return [*first, *map(_state_of, self._all[len(first) :])]
 
     def digest(self) -> list[object]:
