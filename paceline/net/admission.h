@@ -14,7 +14,7 @@
 
 namespace paceline::net {
 
-// A visit is a connection that the gateway has accepted. It ends when it becomes a relayed link.
+// A visit is a connection that the gateway has accepted. It ends when it becomes a link.
 struct Visit {
   TlsSocketPtr socket;
   asio::ip::address from;

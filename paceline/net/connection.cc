@@ -6,6 +6,7 @@
 #include <boost/asio/post.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/net/tls_stream.h"
 #include "paceline/os/peer_memory.h"
 
 namespace paceline::net {
@@ -21,11 +22,11 @@ Connection::Connection(std::uint64_t id, Owner& owner, const Setup& setup, Socke
     : id_(id),
       owner_(&owner),
       setup_(setup),
-      stream_(std::move(socket)),
+      local_(std::move(socket)),
       handshake_(std::move(handshake)),
       is_outgoing_(is_outgoing),
       peer_(handshake_->peer()),
-      deadline_(stream_.socket().get_executor()),
+      deadline_(local_.socket().get_executor()),
       read_at_(Clock::now()),
       written_at_(read_at_) {}
 
@@ -33,7 +34,28 @@ void Connection::start() {
   set_deadline(setup_.handshake_timeout,
                {Code::DeadlineExceeded, "did not prove the job's secret in time"});
   if (std::string hello = handshake_->begin(); !hello.empty()) send(std::move(hello), nullptr);
-  read_next();
+  local_.await_first_bytes([self = shared_from_this()](bool is_handover) {
+    if (self->state_ != State::Closed) is_handover ? self->take_over() : self->read_next();
+  });
+}
+
+// The acceptor takes the hello from its own gateway, so the other host cannot change the names that
+// the gateway has checked. The acceptor also gets the socket first, so it is the client of TLS.
+void Connection::take_over() {
+  auto taken = local_.take_handover();
+  if (!taken) return close(taken.error());
+  const auto tls = make_tls_setup(nullptr);
+  if (!tls) return close(tls.error());
+  auto& [handover, tcp] = *taken;
+  const auto remote = std::make_shared<TlsStream>(
+      std::move(local_.socket()), std::move(tcp), *tls,
+      is_outgoing_ ? DuplexTls::Side::Server : DuplexTls::Side::Client, handover.secret);
+  remote_ = remote;
+  const std::string hello = is_outgoing_ ? "" : handover.hello;
+  remote->open([self = shared_from_this(), hello](const ErrorCode& error, std::size_t) {
+    std::ranges::copy(std::as_bytes(std::span(hello)), self->small_.begin());
+    self->on_read(error, hello.size());
+  });
 }
 
 void Connection::set_deadline(Duration timeout, Error why) {
@@ -54,7 +76,7 @@ std::span<std::byte> Connection::space() {
 }
 
 void Connection::read_next() {
-  stream_.read_some(space(), [self = shared_from_this()](const ErrorCode& error, std::size_t n) {
+  stream().read_some(space(), [self = shared_from_this()](const ErrorCode& error, std::size_t n) {
     self->on_read(error, n);
   });
 }
@@ -107,7 +129,7 @@ void Connection::take_frames() {
     if (!frame) return refuse(frame.error().what);
     if (!*frame) return;
     if ((*frame)->shared_bytes > 0) {
-      auto payload = os::map_shared(stream_.take_handle(), (*frame)->shared_bytes);
+      auto payload = os::map_shared(local_.take_handle(), (*frame)->shared_bytes);
       if (!payload) return refuse(payload.error().what);
       (*frame)->payload = std::move(*payload);
     }
@@ -132,7 +154,7 @@ void Connection::send(std::string head, Payload payload) {
 bool Connection::share(const Payload& payload) {
   constexpr std::size_t kMaxAhead = 4096;  // bytes
   const bool is_next = queued_bytes_ <= kMaxAhead && 2 * outbox_.size() < kMaxBuffers;
-  return size_of(payload) > 0 && is_next && stream_.share(*payload);
+  return size_of(payload) > 0 && is_next && local_.share(*payload);
 }
 
 void Connection::write_next() {
@@ -150,9 +172,10 @@ void Connection::write_next() {
     if (next.payload) gather(next.payload->bytes().data(), next.payload->bytes().size());
   }
   writing_ = true;
-  stream_.write_some(gathered_, [self = shared_from_this()](const ErrorCode& error, std::size_t n) {
-    self->on_written(error, n);
-  });
+  stream().write_some(gathered_,
+                      [self = shared_from_this()](const ErrorCode& error, std::size_t n) {
+                        self->on_written(error, n);
+                      });
 }
 
 void Connection::drop_written(std::size_t n) {
@@ -178,15 +201,15 @@ void Connection::on_written(const ErrorCode& error, std::size_t n) {
   if (error) {
     // A peer says goodbye, or why it refuses us, before it closes. The pending read gets those last
     // words, and then ends the connection.
-    const bool has_closed =
-        error == asio::error::broken_pipe || error == asio::error::connection_reset;
+    const bool has_closed = error == asio::error::broken_pipe ||
+                            error == asio::error::connection_reset || error == asio::error::eof;
     if (state_ == State::Authenticating || (state_ == State::Up && has_closed)) return;
     return close(state_ == State::Leaving ? leaving_because_ : stream_error(error));
   }
   written_at_ = Clock::now();
   setup_.counters.bytes_out += n;
   drop_written(n);
-  if (outbox_.empty() && state_ == State::Leaving) return stream_.end_writing();
+  if (outbox_.empty() && state_ == State::Leaving) return stream().end_writing();
   write_next();
 }
 
@@ -204,13 +227,13 @@ void Connection::leave(Error why) {
   state_ = State::Leaving;
   leaving_because_ = why;
   set_deadline(setup_.leave_timeout, std::move(why));
-  if (outbox_.empty()) stream_.end_writing();
+  if (outbox_.empty()) stream().end_writing();
 }
 
 void Connection::shut() {
   state_ = State::Closed;
   deadline_.cancel();
-  stream_.close();
+  stream().close();
   if (!writing_) outbox_.clear();  // During a write, the kernel may still read it.
   queued_bytes_ = 0;
 }

@@ -21,7 +21,7 @@
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 #include "paceline/net/buckets.h"
-#include "paceline/net/stream.h"
+#include "paceline/net/unix_stream.h"
 #include "paceline/protocol/frame.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/payload_limit.h"
@@ -78,7 +78,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   void send(std::string head, Payload payload);
   // Returns true if the peer will read the payload from shared memory. The next frame must say so.
   bool share(const Payload& payload);
-  bool is_local() const { return stream_.carries_handles(); }
+  bool is_local() const { return local_.carries_handles(); }
   BucketSender& buckets_out() { return buckets_out_; }
   BucketReceiver& buckets_in() { return buckets_in_; }
   std::size_t queued_messages() const { return outbox_.size(); }
@@ -108,6 +108,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
     Payload payload;
   };
 
+  Stream& stream() { return remote_ ? *remote_ : local_; }
+  void take_over();
   void read_next();
   void on_read(const ErrorCode& error, std::size_t n);
   void on_handshake_bytes(std::span<const std::byte> bytes);
@@ -124,7 +126,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
   std::uint64_t id_;
   Owner* owner_;  // Null after abandon().
   Setup setup_;
-  Stream stream_;
+  UnixStream local_;
+  std::shared_ptr<Stream> remote_;  // Replaces local_ if the peer is on another host.
   std::optional<protocol::Handshake> handshake_;
   bool is_outgoing_;
   NodeId peer_;

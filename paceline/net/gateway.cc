@@ -13,8 +13,8 @@
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
 #include "paceline/net/admission.h"
+#include "paceline/net/broker.h"
 #include "paceline/net/messenger.h"
-#include "paceline/net/relay.h"
 #include "paceline/net/socket_file.h"
 
 namespace paceline::net {
@@ -93,7 +93,7 @@ class Gateway::Impl {
   GatewayContext context_;
   Admission admission_{context_};
   Messenger messenger_{context_};
-  Relay relay_{context_};
+  Broker broker_{context_};
   asio::ip::tcp::acceptor port_{io_};
   asio::local::stream_protocol::acceptor socket_file_{io_};
   std::string address_;
@@ -169,7 +169,7 @@ void Gateway::Impl::finish() {
   socket_file_.close(ignored);
   admission_.finish();
   messenger_.finish();
-  relay_.finish();
+  broker_.finish();
   work_.reset();
 }
 
@@ -178,7 +178,7 @@ void Gateway::Impl::set_routes(Routes routes) {
     context_.routes.set(std::move(routes));
     admission_.follow_routes();
     messenger_.follow_routes();
-    relay_.follow_routes();
+    broker_.follow_routes();
   });
 }
 
@@ -208,7 +208,7 @@ Async<> Gateway::Impl::accept_all(Acceptor& acceptor) {
 }
 
 void Gateway::Impl::welcome(asio::local::stream_protocol::socket socket) {
-  spawn(context_.executor, relay_.serve_process(Socket(std::move(socket))));
+  spawn(context_.executor, broker_.serve_process(Socket(std::move(socket))));
 }
 
 void Gateway::Impl::welcome(asio::ip::tcp::socket socket) {
@@ -259,7 +259,7 @@ Async<> Gateway::Impl::serve(VisitPtr visit, Caller caller) {
   } else if (first->kind == PacketKind::Request) {
     co_await answer(visit, caller, std::move(first->body));
   } else if (first->kind == PacketKind::Link) {
-    co_await relay_.serve_host(peer, visit->socket, std::move(first->body));
+    co_await broker_.serve_host(peer, visit->socket, std::move(first->body));
   } else {
     visit->is_served = true;
     co_await messenger_.serve(peer.id, visit->socket);

@@ -23,11 +23,11 @@
 //
 //   a request and its answer    from anybody with the token, a host's key or the owner's key
 //   messages between agents     between two hosts of the map
-//   a link between processes    process --unix--> gateway --TLS--> gateway --unix--> process
+//   a link between processes    the gateways open it, and pass the socket to their processes
 //
-// A process knows neither keys nor addresses. It dials the socket of its peer, and if nobody
-// listens there, that of the gateway. Both gateways check that the nodes in the link's hello belong
-// to the two hosts, so a host can speak only for its own processes.
+// A process knows neither the host's key nor addresses. It dials the socket of its peer, and if
+// nobody listens there, that of the gateway. Both gateways check that the nodes in the link's hello
+// belong to the two hosts, so a host can speak only for its own processes.
 namespace paceline::net {
 
 // A join token says where a gateway listens, and holds the secret that lets a machine join.

@@ -137,7 +137,7 @@ TEST_F(GatewayTest, AgentsTalkBothWaysEvenIfOneOnlyDialsOut) {
   EXPECT_THAT(hosts_[1].messages.all(), ElementsAre("0: last words"));
 }
 
-TEST_F(GatewayTest, RelaysBothWaysAtOnce) {
+TEST_F(GatewayTest, ALinkCarriesBothWaysAtOnce) {
   const auto server = hosts_[0].start(kServer);
   const auto worker = hosts_[2].start(kWorker);
   worker->connect(kServer, "");
@@ -150,6 +150,7 @@ TEST_F(GatewayTest, RelaysBothWaysAtOnce) {
     ASSERT_TRUE(node->wait_for_messages(1));
     EXPECT_TRUE(std::ranges::equal(node->got().front().payload->bytes(), payload->bytes()));
   }
+  ASSERT_TRUE(hosts_[0].traffic.wait_for(1));
   EXPECT_EQ(hosts_[0].traffic.all().at(0), "2");
   server->stop();
   ASSERT_TRUE(worker->wait_for_event("down server 0"));

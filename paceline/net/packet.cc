@@ -69,6 +69,8 @@ Status PacketReader::take_header() {
   wanted_ = size;
   filled_ = 0;
   bytes_.clear();
+  // Growing in steps would copy each piece of a checkpoint through fresh pages.
+  if (kind == PacketKind::Answer) bytes_.reserve(size);
   return {};
 }
 

@@ -26,7 +26,7 @@ enum class PacketKind : std::uint8_t {
   Later,    // The gateway cannot serve the caller now. The body says why.
   Alive,    // Opens a channel between agents, and acknowledges a message or a link.
   Message,
-  Link,  // The body is a process's hello. After an Alive, the connection carries the link's bytes.
+  Link,  // The body is a process's hello. After an Alive, the two processes get the connection.
 };
 
 struct Packet {
@@ -43,7 +43,8 @@ std::string encode_packet(PacketKind kind, std::string_view body = {});
 // The reader splits a stream into packets, and knows no socket. Invariants:
 //   (1) it takes no byte beyond the end of a packet;
 //   (2) it refuses an unexpected kind and a size above the limit at the header;
-//   (3) it allocates at most kStepBytes ahead of the bytes that have arrived.
+//   (3) it allocates at most kStepBytes ahead of the bytes that have arrived. Only for an
+//       Answer, which its caller has asked for, it reserves the whole size without touching it.
 class PacketReader {
  public:
   static constexpr std::size_t kStepBytes = 16U << 10U;

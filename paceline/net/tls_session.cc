@@ -130,6 +130,15 @@ Proof TlsSession::proof() const {
   return {.key = fingerprint_of(X509_get0_pubkey(certificate)), .token = {}};
 }
 
+std::string TlsSession::export_secret(std::size_t size) const {
+  constexpr std::string_view kLabel = "EXPERIMENTAL paceline link";  // RFC 5705, 4
+  std::string secret(size, '\0');
+  const int result =
+      SSL_export_keying_material(ssl_.get(), reinterpret_cast<unsigned char*>(secret.data()), size,
+                                 kLabel.data(), kLabel.size(), nullptr, 0, 0);
+  return result == 1 ? secret : std::string();
+}
+
 // The versions of OpenSSL differ in the alert that they send.
 bool TlsSession::is_wrong_token(const ErrorCode& error) {
   if (error.category() != asio::error::get_ssl_category()) return false;
@@ -155,9 +164,9 @@ ErrorCode TlsSession::encrypt(std::span<const char> plain) {
 
 ErrorCode TlsSession::decrypt(std::span<char> space, std::size_t& n) {
   n = 0;
+  ERR_clear_error();
   while (n < space.size() && !read_error_) {
     std::size_t size = 0;
-    ERR_clear_error();
     const ErrorCode error =
         error_of(SSL_read_ex(ssl_.get(), space.data() + n, space.size() - n, &size));
     if (error == asio::error::would_block) return n > 0 ? ErrorCode() : error;
@@ -183,6 +192,12 @@ std::span<char> TlsSession::incoming_space() {
   char* room = nullptr;
   const int size = BIO_nwrite0(wire_.get(), &room);
   return {room, static_cast<std::size_t>(std::max(size, 0))};
+}
+
+std::span<char> TlsSession::wanted_space() {
+  const std::size_t wanted = BIO_ctrl_get_read_request(wire_.get());
+  const std::span<char> space = incoming_space();
+  return space.first(std::min(space.size(), wanted));
 }
 
 void TlsSession::received(std::size_t n) {

@@ -11,9 +11,9 @@
 #include "paceline/net/asio.h"
 #include "paceline/net/identity.h"
 
-// Gateways use TLS 1.3 (RFC 8446) in two ways, and neither needs an authority or a clock:
+// Paceline uses TLS 1.3 (RFC 8446) in two ways, and neither needs an authority or a clock:
 //
-//   a token   is a pre-shared key, which both sides prove;
+//   a token   is a pre-shared key, which both sides prove. The secret of a link is one too;
 //   a key     comes in a self-signed certificate. TLS checks that the peer holds the key, and the
 //             caller compares the fingerprint. Nothing else in the certificate counts.
 //
@@ -47,10 +47,12 @@ class TlsSession {
   ErrorCode shake_hands();
   // Valid once the handshake has succeeded.
   Proof proof() const;
+  // Returns bytes that only the two ends of this session know (RFC 8446, 7.5), or none on failure.
+  std::string export_secret(std::size_t size) const;
   // Returns true if a handshake has failed because the server has another token.
   static bool is_wrong_token(const ErrorCode& error);
 
-  // Takes at most kMaxPlainBytes, when outgoing() is empty.
+  // Once outgoing() is empty, it takes up to kMaxPlainBytes, in up to 128 calls.
   ErrorCode encrypt(std::span<const char> plain);
   // Decrypts all records that have arrived. If that gives bytes, an error waits for the next call.
   ErrorCode decrypt(std::span<char> space, std::size_t& n);
@@ -58,6 +60,8 @@ class TlsSession {
   std::span<const char> outgoing();
   void sent(std::size_t n);
   std::span<char> incoming_space();
+  // After would_block: the part of that space that stays within the current record.
+  std::span<char> wanted_space();
   void received(std::size_t n);
 
   // Only OpenSSL's callbacks use this. It returns null without a token.

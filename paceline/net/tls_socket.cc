@@ -93,7 +93,7 @@ Async<ErrorCode> TlsSocket::shake_hands() {
 
 // OpenSSL has taken all earlier bytes, so the whole buffer is free.
 Async<ErrorCode> TlsSocket::receive() {
-  const std::span<char> space = session_.incoming_space();
+  const std::span<char> space = reads_ahead_ ? session_.incoming_space() : session_.wanted_space();
   ErrorCode error;
   const std::size_t n =
       co_await socket_.async_read_some(asio::buffer(space.data(), space.size()), into(error));
@@ -147,6 +147,13 @@ Async<Result<Packet>> TlsSocket::read_packet(PacketReader reader) {
 Async<ErrorCode> TlsSocket::write_packet(PacketKind kind, std::string body) {
   body = encode_packet(kind, body);
   co_return co_await write(body);
+}
+
+os::Fd TlsSocket::release() {
+  is_closed_ = true;
+  deadline_.clear();
+  ErrorCode is_gone;
+  return os::Fd(socket_.release(is_gone));
 }
 
 void TlsSocket::end_writing() {

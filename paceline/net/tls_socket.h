@@ -10,6 +10,7 @@
 #include "paceline/net/packet.h"
 #include "paceline/net/stream.h"
 #include "paceline/net/tls_session.h"
+#include "paceline/os/fd.h"
 
 namespace paceline::net {
 
@@ -30,6 +31,12 @@ class TlsSocket {
   Async<ErrorCode> write(std::span<const char> bytes);
   Async<Result<Packet>> read_packet(PacketReader reader);
   Async<ErrorCode> write_packet(PacketKind kind, std::string body);
+
+  // Later reads take no byte beyond their last record, so release() can follow them.
+  void stop_reading_ahead() { reads_ahead_ = false; }
+  std::string export_secret(std::size_t size) const { return session_.export_secret(size); }
+  // Ends the session, and returns the open TCP socket. No operation may be pending.
+  os::Fd release();
 
   // The peer sees the end of the stream once it has read what was written.
   void end_writing();
@@ -54,6 +61,7 @@ class TlsSocket {
   Duration link_timeout_;
   Deadline deadline_;
   std::shared_ptr<TcpDialer> dialer_;
+  bool reads_ahead_ = true;
   bool is_closed_ = false;
 };
 

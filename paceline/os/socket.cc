@@ -1,6 +1,7 @@
 #include "paceline/os/socket.h"
 
 #include <algorithm>
+#include <array>
 #include <cerrno>
 #include <cstdint>
 #include <cstring>
@@ -9,8 +10,10 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 namespace paceline::os {
 namespace {
@@ -56,6 +59,29 @@ void tune_tcp(int socket, std::chrono::milliseconds timeout) {
   set_socket_option(socket, IPPROTO_TCP, TCP_NOTSENT_LOWAT, 256 << 10);
 }
 
+void set_low_water(int socket, std::size_t bytes) {
+  set_socket_option(socket, SOL_SOCKET, SO_RCVLOWAT, static_cast<int>(bytes));
+}
+
+void end_writing(int socket) { shutdown(socket, SHUT_WR); }
+
+void end_connection(int socket) { shutdown(socket, SHUT_RDWR); }
+
+bool await_socket(int socket, Ready ready, int interrupt, std::chrono::milliseconds timeout) {
+  const short events = ready == Ready::ToRead ? POLLIN : POLLOUT;
+  std::array<pollfd, 2> files{{{socket, events, 0}, {interrupt, POLLIN, 0}}};
+  poll(files.data(), files.size(), static_cast<int>(timeout.count()));
+  return files[1].revents == 0;
+}
+
+Transferred receive_some(int socket, std::span<std::byte> space) {
+  return transferred(recv(socket, space.data(), space.size(), MSG_DONTWAIT));
+}
+
+Transferred send_some(int socket, std::span<const std::byte> bytes) {
+  return transferred(send(socket, bytes.data(), bytes.size(), MSG_DONTWAIT | MSG_NOSIGNAL));
+}
+
 Transferred receive_with_file(int socket, std::span<std::byte> space) {
   iovec part{space.data(), space.size()};
   Envelope envelope({&part, 1});
@@ -91,5 +117,13 @@ std::optional<std::size_t> unread_by_peer(int socket) {
 }
 
 bool is_read_by_peer(int socket) { return send(socket, "", 0, MSG_DONTWAIT | MSG_NOSIGNAL) == 0; }
+
+int open_peer_process(int socket) {
+  constexpr long kPidfdOpen = 434;  // On x86-64 and aarch64. The headers of glibc 2.28 lack it.
+  ucred peer{};
+  socklen_t size = sizeof peer;
+  if (getsockopt(socket, SOL_SOCKET, SO_PEERCRED, &peer, &size) != 0) return -1;
+  return static_cast<int>(syscall(kPidfdOpen, peer.pid, 0));
+}
 
 }  // namespace paceline::os

@@ -12,8 +12,8 @@
 namespace paceline::runtime {
 namespace {
 
-// The host has two pipes to each process, and its gateway has two sockets for each link that it
-// relays. How many hosts will join is unknown, so it takes what it can get.
+// The host has two pipes to each process, and its gateway has three descriptors for each link to
+// another host. How many hosts will join is unknown, so it takes what it can get.
 Status allow_open_files(const store::RunSpec::Cluster& cluster) {
   constexpr std::uint64_t kOthers = 64;  // For libraries, data, logs and the dashboard's clients.
   constexpr std::uint64_t kPlenty = 1U << 16U;

@@ -15,14 +15,16 @@ namespace paceline::net {
 // Without a further check, any host could pose as the coordinator, and a replaced server could go
 // on talking. So both gateways compare each link with the map.
 //
-// The relay carries links between the processes of this host and those of other hosts. It reads a
-// link's hello, and then only copies bytes. Invariants:
+// The broker opens links between the processes of this host and those of other hosts. It checks a
+// link's hello, and then passes the TCP socket to the process (handover.h). It keeps a descriptor,
+// with which it can cut the link. Invariants:
 //   (1) by the present routes, one node of each link belongs here, and the other one belongs to the
 //       host whose key the connection has proven;
-//   (2) two nodes have one link in each direction, so the map bounds the number of links.
-class Relay {
+//   (2) two nodes have one link in each direction, so the map bounds the number of links;
+//   (3) a link ends with its process, even if a forked process has its sockets.
+class Broker {
  public:
-  explicit Relay(GatewayContext& context) : context_(context) {}
+  explicit Broker(GatewayContext& context) : context_(context) {}
 
   // A process of this host has connected.
   Async<> serve_process(Socket socket);
@@ -41,9 +43,9 @@ class Relay {
   void enter(const LinkPtr& link, const protocol::LinkEnds& ends);
   static Async<bool> offer(LinkPtr link, std::string hello);
   Async<bool> reach_process(LinkPtr link);
-  void start(const LinkPtr& link);
-  Async<> copy_outward(LinkPtr link);
-  Async<> copy_inward(LinkPtr link);
+  void hand_over(const LinkPtr& link, const std::string& hello);
+  Async<> attend(LinkPtr link);
+  static Async<> watch_process(LinkPtr link);
   void note_traffic(HostId from);
 
   GatewayContext& context_;
