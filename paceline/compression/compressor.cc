@@ -1,5 +1,6 @@
 #include "paceline/compression/compressor.h"
 
+#include <algorithm>
 #include <array>
 #include <charconv>
 #include <cstring>
@@ -12,11 +13,6 @@ namespace paceline::compression {
 namespace {
 
 constexpr std::string_view kNames[] = {"float32", "bf16", "sparse", "int8", "int4", "lowrank"};
-
-using kernels::from_bfloat16;
-using kernels::from_float16;
-using kernels::to_bfloat16;
-using kernels::to_float16;
 
 using Bytes = std::span<const std::byte>;
 
@@ -34,81 +30,28 @@ void consume(Bytes& bytes, T* to, std::size_t count) {
   bytes = bytes.subspan(size);
 }
 
-constexpr std::size_t width_of(Precision type) {
-  return type == Precision::Zero ? 0 : type < Precision::Float32 ? 2 : 4;
-}
-
-PACELINE_VECTOR_CLONES
-void shorten(Precision type, std::span<const float> block, std::vector<std::byte>& bytes) {
-  std::uint32_t used = 0;
-  for (const float value : block) used |= bits_of(value);
-  std::array<std::uint16_t, kBlock> halves{};
-  std::uint32_t lost = 0;
-  if (type == Precision::Float16) {
-    for (std::size_t i = 0; i < block.size(); ++i) {
-      halves[i] = to_float16(block[i]);
-      lost |= bits_of(from_float16(halves[i])) ^ bits_of(block[i]);
-    }
-  } else {
-    for (std::size_t i = 0; i < block.size(); ++i)
-      halves[i] = static_cast<std::uint16_t>(bits_of(block[i]) >> 16U);
-    lost = type == Precision::BFloat16 ? used & 0xffffU : used;
-  }
-  if (lost != 0) type = Precision::Float32;
-  if (used == 0) type = Precision::Zero;
-  append(bytes, &type, 1);
-  if (width_of(type) == 4) append(bytes, block.data(), block.size());
-  if (width_of(type) == 2) append(bytes, halves.data(), block.size());
-}
-
-PACELINE_VECTOR_CLONES
-void add_shortened(Bytes& bytes, Precision type, float factor, std::span<float> sums) {
-  if (width_of(type) == 4) {
-    std::array<float, kBlock> values{};
-    consume(bytes, values.data(), sums.size());
-    for (std::size_t i = 0; i < sums.size(); ++i) sums[i] += factor * values[i];
-  }
-  if (width_of(type) != 2) return;
-  std::array<std::uint16_t, kBlock> halves{};
-  consume(bytes, halves.data(), sums.size());
-  if (type == Precision::Float16) {
-    for (std::size_t i = 0; i < sums.size(); ++i) sums[i] += factor * from_float16(halves[i]);
-  } else {
-    for (std::size_t i = 0; i < sums.size(); ++i)
-      sums[i] += factor * float_of(std::uint32_t{halves[i]} << 16U);
-  }
-}
-
 }  // namespace
 
-void compress(Compression compression, std::span<const float> values, std::vector<std::byte>& bytes,
-              std::span<const Precision> wanted) {
-  if (compression == Compression::Float32) return append(bytes, values.data(), values.size());
-  bytes.reserve(bytes.size() + values.size() * 17 / 8);
+// The first byte of a block is 0 if it has only zeros.
+void compress(std::span<const float> values, std::vector<std::byte>& bytes) {
   for (std::size_t at = 0; at < values.size(); at += kBlock) {
-    const Precision type = wanted.empty() ? Precision::BFloat16 : wanted[at / kBlock];
-    shorten(type, values.subspan(at, std::min(kBlock, values.size() - at)), bytes);
+    const std::span<const float> block = values.subspan(at, std::min(kBlock, values.size() - at));
+    std::uint32_t used = 0;
+    for (const float value : block) used |= bits_of(value);
+    bytes.push_back(used == 0 ? std::byte{0} : std::byte{1});
+    if (used != 0) append(bytes, block.data(), block.size());
   }
 }
 
-Bytes widen(Bytes bytes, std::size_t count, std::vector<Precision>& types) {
-  types.resize((count + kBlock - 1) / kBlock);
-  for (std::size_t at = 0; at < count; at += kBlock) {
-    Precision type = Precision::Float32;
-    consume(bytes, &type, 1);
-    bytes = bytes.subspan(std::min(bytes.size(), width_of(type) * std::min(kBlock, count - at)));
-    Precision& common = types[at / kBlock];
-    if (common == Precision::Zero) common = type;
-    if (type != Precision::Zero && type != common) common = Precision::Float32;
-  }
-  return bytes;
-}
-
-Bytes add_decompressed(Compression compression, Bytes bytes, float factor, std::span<float> sums) {
+Bytes add_decompressed(Bytes bytes, float factor, std::span<float> sums) {
   for (std::size_t at = 0; at < sums.size(); at += kBlock) {
-    Precision type = Precision::Float32;
-    if (compression == Compression::BFloat16) consume(bytes, &type, 1);
-    add_shortened(bytes, type, factor, sums.subspan(at, std::min(kBlock, sums.size() - at)));
+    std::byte is_used{0};
+    consume(bytes, &is_used, 1);
+    if (is_used == std::byte{0}) continue;
+    const std::size_t count = std::min(kBlock, sums.size() - at);
+    std::array<float, kBlock> values{};
+    consume(bytes, values.data(), count);
+    for (std::size_t i = 0; i < count; ++i) sums[at + i] += factor * values[i];
   }
   return bytes;
 }
@@ -121,15 +64,6 @@ PACELINE_VECTOR_CLONES
 float max_norm(std::span<const float> values) {
   const float largest = largest_magnitude(values);
   return std::isnan(largest) ? HUGE_VALF : largest;
-}
-
-PACELINE_VECTOR_CLONES
-void round_to(Precision type, std::span<float> values) {
-  if (type == Precision::BFloat16) {
-    for (float& value : values) value = from_bfloat16(to_bfloat16(value));
-  } else if (type == Precision::Float16) {
-    for (float& value : values) value = from_float16(to_float16(value));
-  }
 }
 
 std::string_view to_string(Compression compression) {

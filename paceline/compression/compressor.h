@@ -10,11 +10,8 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 
-// BFloat16 loses nothing. A block of 16-bit values takes 16 bits for each, and a block of zeros
-// takes none. Any other block stays in float32.
-//
-// Sparse has functions of its own, in sparse.h. Int8 and Int4 are in kernels/quantizer.h, and
-// LowRank is in kernels/low_rank.h.
+// BFloat16 is in kernels/tensors.h, and Sparse in sparse.h. Int8 and Int4 are in
+// kernels/quantizer.h, and LowRank is in kernels/low_rank.h.
 namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
@@ -22,29 +19,21 @@ inline constexpr std::size_t kBlock = 128;  // values
 // The choice of a run for a slow link. docs/explanation/quantization.md has the measurements.
 inline constexpr Compression kDefaultQuantization = Compression::Int4;
 
-// The type of a block's values. It is the block's first byte.
-enum class Precision : std::uint8_t { Zero, Float16, BFloat16, Float32 };
-
+// BFloat16 only rounds, so it needs no error feedback.
 constexpr bool is_lossy(Compression compression) { return compression >= Compression::Sparse; }
 // No compression of `count` values needs more bytes.
 constexpr std::size_t max_size(std::size_t count) { return 5 * count + 32; }
 
-// Appends to `bytes`. Each block gets its `wanted` type, or else bfloat16, if that loses nothing.
-void compress(Compression compression, std::span<const float> values, std::vector<std::byte>& bytes,
-              std::span<const Precision> wanted = {});
-// Widens each of the `types`, so that it also holds that block. Returns the bytes after the blocks.
-std::span<const std::byte> widen(std::span<const std::byte> bytes, std::size_t count,
-                                 std::vector<Precision>& types);
+// Appends to `bytes`, and loses nothing. A block of zeros takes one byte.
+void compress(std::span<const float> values, std::vector<std::byte>& bytes);
 // Adds the values times `factor` to `sums`, and returns the bytes that follow them. It accepts any
 // bytes, and all machines get the same result.
-std::span<const std::byte> add_decompressed(Compression compression,
-                                            std::span<const std::byte> bytes, float factor,
+std::span<const std::byte> add_decompressed(std::span<const std::byte> bytes, float factor,
                                             std::span<float> sums);
 
 // Subtracts `base` from the values. A mask may be infinite, so equal values always give 0.
 void subtract(std::span<const float> base, std::span<float> values);
 float max_norm(std::span<const float> values);  // A NaN counts as infinite.
-void round_to(Precision type, std::span<float> values);
 
 // The names are "float32", "bf16", "sparse", "int8", "int4" and "lowrank".
 std::string_view to_string(Compression compression);

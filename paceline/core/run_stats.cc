@@ -100,7 +100,8 @@ std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, 
 }
 
 bool is_statistical(const Difference& difference) {
-  constexpr std::string_view kKinds[] = {"random_draws", "batch_norm", "rounding", "overflow"};
+  constexpr std::string_view kKinds[] = {"random_draws", "batch_norm", "rounding", "overflow",
+                                         "bfloat16"};
   return std::ranges::count(kKinds, difference.kind) > 0;
 }
 

@@ -62,8 +62,11 @@ void add_slices(Operands& operands, Kernel& kernel, std::size_t count, Access of
     kernels::visit_format(slice.element, [&]<typename Format>(Format) {
       operands.add_as<typename Format::Stored>(slice.tensor, slice.first, slice.count, of_tensors);
     });
-    if (of_tensors == Read || slice.tensor != nullptr)
-      operands.add(slice.flat, 0, slice.count, of_tensors == Read ? Write : Read);
+    if (of_tensors != Read && slice.tensor == nullptr) continue;
+    kernels::visit_format(slice.flat_element, [&]<typename Format>(Format) {
+      operands.add_as<typename Format::Stored>(slice.flat, 0, slice.count,
+                                               of_tensors == Read ? Write : Read);
+    });
   }
 }
 
@@ -137,6 +140,12 @@ void describe(Operands& operands, kernels::Checksum& kernel, std::size_t blocks)
 
 void describe(Operands& operands, kernels::StoreMean& kernel, std::size_t blocks) {
   add_range(operands, kernel.out, add_ranges_and_mean(operands, kernel, blocks), Write);
+}
+
+void describe(Operands& operands, kernels::StoreBFloat16Mean& kernel, std::size_t) {
+  for (kernels::Term& term : add_table(operands, kernel.terms, kernel.term_count))
+    operands.add_as<kernels::Half>(term.values, 0, kernel.count, Read);
+  operands.add(kernel.out, 0, kernel.count, Write);
 }
 
 void describe(Operands& operands, kernels::MeasureMean& kernel, std::size_t blocks) {

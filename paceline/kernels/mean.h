@@ -1,6 +1,7 @@
 #pragma once
 
 #include "paceline/kernels/piece.h"
+#include "paceline/kernels/vectors.h"
 
 namespace paceline::kernels {
 
@@ -77,6 +78,35 @@ struct StoreMean {
       const Index count = min(kStrip, range.count - at);
       team_copy(mean.read(block, range.first + at, count, scratch), out + range.first + at, count,
                 streams);
+    }
+  }
+};
+
+// Computes w0 g0 + w1 g1 + ... of vectors in bfloat16. It adds in float32, in the order of the
+// terms, and rounds once. It has the blocks of vectors.h, and needs kShortStrip floats of scratch
+// memory.
+struct StoreBFloat16Mean {
+  const Term* terms;  // At least one, without pieces.
+  Index term_count;
+  Half* out;
+  Index count;
+
+  void operator()(Index block, float* scratch) const {
+    const Index end = min((block + 1) * kBlockFloats, count);
+    for (Index at = block * kBlockFloats; at < end; at += kShortStrip) {
+      const Index length = min(kShortStrip, end - at);
+      for (Index t = 0; t < term_count; ++t) {
+        const Half* const values = static_cast<const Half*>(terms[t].values) + at;
+        const float weight = terms[t].weight;
+        prefetch_after(values, length);
+        if (t == 0) {
+          for_values(length, [=](Index i) { scratch[i] = weight * from_bfloat16(values[i]); });
+        } else {
+          for_values(length, [=](Index i) { scratch[i] += weight * from_bfloat16(values[i]); });
+        }
+      }
+      Half* const mean = out + at;
+      for_values(length, [=](Index i) { mean[i] = to_bfloat16(scratch[i]); });
     }
   }
 };

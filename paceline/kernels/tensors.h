@@ -2,7 +2,7 @@
 
 #include "paceline/kernels/norms.h"
 
-// These kernels move a script's tensors into a flat vector of float32, and back.
+// These kernels move a script's tensors into a flat vector, and back. They compute in float32.
 namespace paceline::kernels {
 
 enum class Element : Word { Float32, Float64, BFloat16, Float16 };
@@ -13,7 +13,8 @@ struct Slice {
   Element element;
   Index first;  // Index of the slice's first value in the tensor.
   Index count;
-  float* flat;
+  void* flat;
+  Element flat_element;  // Float32 or BFloat16.
 };
 
 // What a pass has learned about a slice. The digests of a tensor's slices add up.
@@ -84,8 +85,8 @@ Word checksum_of(const typename Format::Stored* values, Index first, Index count
   return sum([=](Word i) { return Format::narrow(Format::widen(values[i]) * unscaling); });
 }
 
-// Converts and scales tensors into the vector, and takes their digests. It needs kShortStrip floats
-// of scratch memory.
+// Converts and scales tensors into the vector, and takes their digests. The squares are those
+// before the vector's rounding. It needs kShortStrip floats of scratch memory.
 struct Gather {
   const Slice* slices;
   Digest* digests;
@@ -113,7 +114,12 @@ struct Gather {
         digest.checksum += checksum_of<Format>(values, slice.first + at, count, unscaling);
         digest.squares += squares_of(scratch, count);
       }
-      team_copy(scratch, slice.flat + at, count, streams);
+      if (slice.flat_element == Element::BFloat16) {
+        Half* const flat = static_cast<Half*>(slice.flat) + at;
+        for_values(count, [=](Index i) { flat[i] = to_bfloat16(scratch[i]); });
+      } else {
+        team_copy(scratch, static_cast<float*>(slice.flat) + at, count, streams);
+      }
     }
     for_tasks(1, [&](Index) { digests[block] = digest; });
   }
@@ -139,15 +145,21 @@ struct Scatter {
     Digest digest;
     for (Index at = 0; slice.tensor != nullptr && at < slice.count; at += kShortStrip) {
       const Index count = min(kShortStrip, slice.count - at);
-      const float* const flat = slice.flat + at;
       Stored* values = static_cast<Stored*>(slice.tensor) + slice.first + at;
-      prefetch_after(flat, count);
-      if constexpr (sizeof(Stored) == sizeof(float)) {
+      if (slice.flat_element == Element::BFloat16) {
+        const Half* const flat = static_cast<Half*>(slice.flat) + at;
+        prefetch_after(flat, count);
+        for_values(count, [=](Index i) { scratch[i] = from_bfloat16(flat[i]) * scale; });
+      } else {
+        const float* const flat = static_cast<float*>(slice.flat) + at;
+        prefetch_after(flat, count);
         for_values(count, [=](Index i) { scratch[i] = flat[i] * scale; });
+      }
+      if constexpr (sizeof(Stored) == sizeof(float)) {
         team_copy(scratch, values, count, streams);
         values = scratch;
       } else {
-        for_values(count, [=](Index i) { values[i] = Format::narrow(flat[i] * scale); });
+        for_values(count, [=](Index i) { values[i] = Format::narrow(scratch[i]); });
       }
       digest.checksum += checksum_of<Format>(values, slice.first + at, count);
     }

@@ -71,4 +71,13 @@ void mean_into(std::span<float> out, std::span<const Weighted> gradients, float 
   store(processor, mean, out);
 }
 
+void mean_into(std::span<kernels::Half> out, std::span<const kernels::Term> terms,
+               processing::Processor& processor) {
+  PACELINE_CHECK(!terms.empty(), "a mean is of at least one gradient");
+  processing::Launch launch = processing::launch_over(out.size());
+  launch.scratch_floats = kernels::kShortStrip;
+  processor.run(kernels::StoreBFloat16Mean{terms.data(), terms.size(), out.data(), out.size()},
+                launch);
+}
+
 }  // namespace paceline::optim

@@ -78,5 +78,8 @@ struct Weighted {
 // Stores the mean of at least one gradient.
 void mean_into(std::span<float> out, std::span<const Weighted> gradients, float divisor,
                processing::Processor& processor = processing::serial_processor());
+// The same in bfloat16. Each term has as many values as `out`, and the weights add up to 1.
+void mean_into(std::span<kernels::Half> out, std::span<const kernels::Term> terms,
+               processing::Processor& processor);
 
 }  // namespace paceline::optim

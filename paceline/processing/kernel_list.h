@@ -15,6 +15,7 @@ struct Update;
 struct EncodePush;
 struct EncodePull;
 struct DecodePull;
+struct StoreBFloat16Mean;
 }  // namespace paceline::kernels
 
 namespace paceline::processing {
@@ -24,7 +25,7 @@ using AnyKernel =
     std::variant<const kernels::Copy*, const kernels::Fill*, const kernels::Rebase*,
                  const kernels::Gather*, const kernels::Scatter*, const kernels::Checksum*,
                  const kernels::StoreMean*, const kernels::MeasureMean*, const kernels::Update*,
-                 const kernels::EncodePush*, const kernels::EncodePull*,
-                 const kernels::DecodePull*>;
+                 const kernels::EncodePush*, const kernels::EncodePull*, const kernels::DecodePull*,
+                 const kernels::StoreBFloat16Mean*>;
 
 }  // namespace paceline::processing

@@ -18,18 +18,30 @@ std::size_t size_of(FlatVector flat) {
   return size;
 }
 
+std::size_t end_of(const TensorView& view) { return view.offset + view.count; }
+
+std::vector<TensorView> parts_of(FlatVector flat) {
+  std::vector<TensorView> parts;
+  for (const std::span<float> part : flat)
+    parts.push_back({part.data(), {}, parts.empty() ? 0 : end_of(parts.back()), part.size()});
+  return parts;
+}
+
+bool is_large(FlatParts parts) { return !parts.empty() && should_stream(end_of(parts.back())); }
+
 // The blocks of one pass over some tensors. No slice spans two parts of the vector.
 class Pass {
  public:
-  // Without `flat`, the slices have no place.
-  Pass(std::span<const TensorView> tensors, FlatVector flat) : tensor_count_(tensors.size()) {
+  // Without `parts`, the slices have no place.
+  Pass(std::span<const TensorView> tensors, FlatParts parts) : tensor_count_(tensors.size()) {
     for (std::size_t index = 0; index < tensors.size(); ++index) {
       const TensorView& tensor = tensors[index];
       for (std::size_t done = 0; done < tensor.count; done += slices_.back().count) {
-        const std::span<float> place = rest_of_part(flat, tensor.offset + done);
-        std::size_t count = std::min(kSliceFloats, tensor.count - done);
-        if (!flat.empty()) count = std::min(count, place.size());
-        slices_.push_back({tensor.values, tensor.element, done, count, place.data()});
+        TensorView place{
+            nullptr, {}, tensor.offset + done, std::min(kSliceFloats, tensor.count - done)};
+        if (!parts.empty()) place = clip(part_at(parts, place.offset), place.offset, end_of(place));
+        slices_.push_back(
+            {tensor.values, tensor.element, done, place.count, place.values, place.element});
         owners_.push_back(index);
       }
     }
@@ -53,12 +65,10 @@ class Pass {
   }
 
  private:
-  static std::span<float> rest_of_part(FlatVector flat, std::size_t offset) {
-    for (const std::span<float> part : flat) {
-      if (offset < part.size()) return part.subspan(offset);
-      offset -= part.size();
-    }
-    return {};
+  static const TensorView& part_at(FlatParts parts, std::size_t offset) {
+    const auto part = std::ranges::upper_bound(parts, offset, {}, end_of);
+    PACELINE_CHECK(part != parts.end() && part->offset <= offset, "a place for each value");
+    return *part;
   }
 
   std::size_t tensor_count_;
@@ -67,6 +77,15 @@ class Pass {
 };
 
 }  // namespace
+
+TensorView clip(const TensorView& view, std::size_t begin, std::size_t end) {
+  begin = std::max(begin, view.offset);
+  std::size_t width = 0;
+  kernels::visit_format(view.element,
+                        [&]<typename Format>(Format) { width = sizeof(typename Format::Stored); });
+  return {static_cast<std::byte*>(view.values) + (begin - view.offset) * width, view.element, begin,
+          std::min(end, end_of(view)) - begin};
+}
 
 bool fits(std::span<const TensorView> tensors, FlatVector flat) {
   const std::size_t size = size_of(flat);
@@ -78,19 +97,28 @@ bool fits(std::span<const TensorView> tensors, FlatVector flat) {
 std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
                                     FlatVector flat, float factor, float unscaling) {
   PACELINE_CHECK(fits(tensors, flat), "a place for each tensor");
-  const bool streams = should_stream(size_of(flat));
-  return Pass(tensors, flat).run<kernels::Gather>(processor, factor, unscaling, streams);
+  return gather(processor, tensors, parts_of(flat), factor, unscaling);
+}
+
+std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
+                                    FlatParts parts, float factor, float unscaling) {
+  return Pass(tensors, parts).run<kernels::Gather>(processor, factor, unscaling, is_large(parts));
 }
 
 std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
                                      FlatVector flat, float factor) {
   PACELINE_CHECK(fits(tensors, flat), "a place for each tensor");
+  return scatter(processor, tensors, parts_of(flat), factor);
+}
+
+std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
+                                     FlatParts parts, float factor) {
   // A tensor that maps a file may begin at any byte, and streaming needs whole floats.
   const bool is_aligned = std::ranges::all_of(tensors, [](const TensorView& tensor) {
     return reinterpret_cast<std::uintptr_t>(tensor.values) % sizeof(float) == 0;
   });
-  const bool streams = is_aligned && should_stream(size_of(flat));
-  return Pass(tensors, flat).run<kernels::Scatter>(processor, factor, streams);
+  return Pass(tensors, parts)
+      .run<kernels::Scatter>(processor, factor, is_aligned && is_large(parts));
 }
 
 std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors,

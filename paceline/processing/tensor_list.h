@@ -7,7 +7,7 @@
 #include "paceline/kernels/tensors.h"
 #include "paceline/processing/processor.h"
 
-// Moves a list of tensors into a flat vector of float32, and back, in one pass each.
+// Moves a list of tensors into a flat vector, and back, in one pass each.
 namespace paceline::processing {
 
 // A contiguous tensor, and its place in the flat vector.
@@ -18,8 +18,13 @@ struct TensorView {
   std::size_t count = 0;
 };
 
-// The parts of a flat vector, in order.
+// The parts of a flat vector of float32, in order.
 using FlatVector = std::span<const std::span<float>>;
+// Some parts of a flat vector, in order. Each has its place, and float32 or bfloat16.
+using FlatParts = std::span<const TensorView>;
+
+// Returns the part of a view between these offsets of the vector. It must have such a part.
+TensorView clip(const TensorView& view, std::size_t begin, std::size_t end);
 
 bool fits(std::span<const TensorView> tensors, FlatVector flat);
 
@@ -29,9 +34,13 @@ bool fits(std::span<const TensorView> tensors, FlatVector flat);
 // Writes each tensor times `factor` to its place.
 std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
                                     FlatVector flat, float factor = 1, float unscaling = 1);
+std::vector<kernels::Digest> gather(Processor& processor, std::span<const TensorView> tensors,
+                                    FlatParts parts, float factor = 1, float unscaling = 1);
 // Writes its place times `factor` to each tensor. The digests have only the new checksums.
 std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
                                      FlatVector flat, float factor = 1);
+std::vector<kernels::Digest> scatter(Processor& processor, std::span<const TensorView> tensors,
+                                     FlatParts parts, float factor = 1);
 // The digests have only the checksums.
 std::vector<kernels::Digest> checksums(Processor& processor, std::span<const TensorView> tensors,
                                        float unscaling = 1);

@@ -35,6 +35,21 @@ class KernelSample {
     keep(flat);
   }
 
+  void exchange_in_bfloat16() {
+    using enum kernels::Element;
+    std::vector<float> values = gradient_;
+    std::vector<kernels::Half> sent(size_);
+    std::vector<kernels::Half> mean(size_);
+    const std::array tensor{processing::TensorView{values.data(), Float32, 0, size_}};
+    std::array part{processing::TensorView{sent.data(), BFloat16, 0, size_}};
+    keep(processing::gather(processor_, tensor, part, 0.3F).front());
+    const std::array terms{kernels::Term{sent.data(), 0.3F}, kernels::Term{sent.data(), 0.6F}};
+    optim::mean_into(mean, terms, processor_);
+    part.front().values = mean.data();
+    keep(processing::scatter(processor_, tensor, part, 3).front());
+    keep(values);
+  }
+
   void push_and_pull(Compression type) {
     using parameter_server::ShardLayout;
     const ShardLayout layout({type, 3}, parts_, ShardLayout::Direction::Push);
@@ -147,6 +162,7 @@ std::vector<std::byte> run_all_kernels(processing::Processor& processor, std::ui
                                   {"frozen", {19, 5}, TensorKind::Frozen}});
   for (const kernels::Element element : {Float32, Float64, BFloat16, Float16})
     sample.move_tensors(element);
+  sample.exchange_in_bfloat16();
   for (const Compression type : {Compression::Int8, Compression::Int4, Compression::LowRank})
     sample.push_and_pull(type);
   sample.update({.weight_decay = 0.1});

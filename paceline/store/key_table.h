@@ -233,8 +233,8 @@ void each_key(C& config, const Visit& visit) {
             "Lockstep, for tests: all workers share synchronous steps, even if that is slower."},
         sync.force_sharing);
   visit(Key{"sync.compression",
-            "Lockstep: how synchronous steps send 16-bit gradients, as `bf16` (if unset) or "
-            "`float32`. Parameter server: `float32`, or the lossy `int8`, `int4` or `lowrank:R` "
+            "Lockstep: how gradients that were computed in bfloat16 travel, as `bf16` (if unset) "
+            "or `float32`. Parameter server: `float32`, or the lossy `int8`, `int4` or `lowrank:R` "
             "for pushes and pulls. `lowrank:R` sends factors of rank R (0 to 64, "
             "default 4) and about one bit for each weight. If unset, "
             "asynchronous policies use `int4` on slow links."},

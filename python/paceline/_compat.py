@@ -325,9 +325,14 @@ def graph_nodes(roots: Iterable[Node | None], descends: Callable[[Any], bool] = 
 
 
 def result_types(node: Node) -> list[torch.dtype]:
-    """Returns the dtypes that a node of an autograd graph has computed. PyTorch 2.4 does not tell."""
+    """Returns the dtypes that a node of an autograd graph may have computed."""
     if node.name().startswith("CompiledFunction") and torch.cuda.is_initialized():
         return [torch.bfloat16]  # Compiled code may hide it.
+    return output_types(node)
+
+
+def output_types(node: Node) -> list[torch.dtype]:
+    """Returns the dtypes of the tensors that a node of an autograd graph has returned. PyTorch 2.4 does not tell."""
     return [result.dtype for result in getattr(node, "_input_metadata", ())]
 
 

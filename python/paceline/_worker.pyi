@@ -241,13 +241,6 @@ class MergeKind(enum.Enum):
 
     LOAD_BASE = 4
 
-class Precision(enum.Enum):
-    FLOAT16 = 1
-
-    BFLOAT16 = 2
-
-    FLOAT32 = 3
-
 class BaseRole(enum.IntEnum):
     """The part of the base in a snapshot or a restore."""
 
@@ -418,8 +411,6 @@ class LockstepWorker:
 
     def discard_vector(self) -> None:
         """Frees the vector's memory until the next synchronous step."""
-
-    def set_precision(self, offset: int, precision: Precision) -> None: ...
 
     def lend(self, tensors: TensorList, factor: float) -> None:
         """

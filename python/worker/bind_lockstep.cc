@@ -64,10 +64,6 @@ void bind_enums(nb::module_& module) {
       .value("MERGE", MergeTask::Kind::Merge)
       .value("MOVE_BASE", MergeTask::Kind::MoveBase)
       .value("LOAD_BASE", MergeTask::Kind::LoadBase);
-  nb::enum_<compression::Precision>(module, "Precision")
-      .value("FLOAT16", compression::Precision::Float16)
-      .value("BFLOAT16", compression::Precision::BFloat16)
-      .value("FLOAT32", compression::Precision::Float32);
   nb::enum_<BaseRole>(module, "BaseRole", nb::is_arithmetic(),
                       "The part of the base in a snapshot or a restore.")
       .value("NONE", BaseRole::None)
@@ -284,12 +280,6 @@ void bind_step(LockstepClass& type) {
           "discard_vector",
           [](LockstepWorker& self) { os::discard(std::as_writable_bytes(vector_of(self))); },
           kNoGil, "Frees the vector's memory until the next synchronous step.")
-      .def(
-          "set_precision",
-          [](LockstepWorker& self, std::size_t offset, compression::Precision precision) {
-            self.use([&](Worker& worker) { worker.script().precisions[offset] = precision; });
-          },
-          "offset"_a, "precision"_a, kNoGil)
       .def("lend", &lend, "tensors"_a, "factor"_a, kNoGil,
            "Works like `TensorList.gather`. The caller keeps the tensors until the exchange ends.")
       .def(

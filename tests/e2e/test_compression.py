@@ -12,7 +12,8 @@ import sys, torch, paceline
 from torch import nn
 
 torch.manual_seed(0)
-dtype = getattr(torch, sys.argv[1])
+has_autocast = sys.argv[1] == "autocast"
+dtype = torch.float32 if has_autocast else getattr(torch, sys.argv[1])
 x = torch.randn(640, 64)
 x, y = x.to(dtype), (x @ torch.randn(64, 4)).argmax(1)
 model = nn.Sequential(nn.Linear(64, 512), nn.BatchNorm1d(512), nn.ReLU(), nn.Linear(512, 4)).to(dtype)
@@ -23,7 +24,9 @@ model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on
 for epoch in paceline.epochs(4):
     for inputs, targets in loader:
         optimizer.zero_grad()
-        nn.functional.cross_entropy(model(inputs), targets).backward()
+        with torch.autocast("cpu", torch.bfloat16, enabled=has_autocast):
+            loss = nn.functional.cross_entropy(model(inputs), targets)
+        loss.backward()
         optimizer.step()
 assert torch.equal(model.mask, torch.tensor([0.1, -torch.inf]))
 open("loss", "w").write(str(nn.functional.cross_entropy(model.eval()(x).float(), y).item()))
@@ -36,8 +39,9 @@ MODEL_BYTES = 4 * 37_382
     [
         ("float32", ["--merge"], 10, {"local_steps"}),
         pytest.param("bfloat16", ["--exact", *FORCE_SHARING], 17, set(), marks=pytest.mark.full),
+        pytest.param("autocast", FORCE_SHARING, 19, {"bfloat16"}, marks=pytest.mark.full),
     ],
-    ids=["merges", "bf16"],
+    ids=["merges", "bf16", "autocast"],
 )
 def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kinds):
     first, second = tmp_path / "first", tmp_path / "second"

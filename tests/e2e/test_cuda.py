@@ -192,4 +192,4 @@ def test_nvrtc_compiles_every_kernel_and_the_cache_keeps_them(tmp_path, monkeypa
     said = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, cwd=tmp_path)
     assert "GPU kernels on stand-in: same bits as the CPU" in said.stdout
     binaries = [path.read_bytes() for path in (tmp_path / "cache/paceline/kernels").iterdir()]
-    assert len(binaries) == 12 and all(binary[64:].startswith(b"\x7fELF") for binary in binaries)
+    assert len(binaries) == 13 and all(binary[64:].startswith(b"\x7fELF") for binary in binaries)

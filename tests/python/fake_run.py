@@ -99,6 +99,7 @@ class FakeRun:
         self.background_audit, self.audit, self.rule, self.sketches = background_audit, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.flags, self.suits_servers, self.suits_merges = {}, {}, True, True
+        self.computes_in_bfloat16 = False
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
         self.inputs = self.variables = None
         self.inboxes = collections.defaultdict(list)
@@ -332,6 +333,8 @@ class FakeBackend:
             self.run.suits_servers = False
         elif effect is Effect.NO_MERGES:
             self.run.suits_merges = False
+        elif kind == "computes_in_bfloat16":
+            self.run.computes_in_bfloat16 = True
         elif effect is not Effect.SLICED:
             self.run.findings.setdefault((effect, kind), text)
 

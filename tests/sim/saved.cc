@@ -75,7 +75,7 @@ PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, table
                 partition_sizes, script, speeds, step_floor, evaluation, retry, give_up,
                 start_within, start_at, hosts, host_cuts, host_faults, agent_faults, agent, network,
                 cuts, faults, bad_worker, calm_from, reports_deaths, torn, may_fail, longest_step,
-                balance, limit, max_norm, service_time, update_time)
+                balance, limit, max_norm, service_time, update_time, payload_scale)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, evaluation, audit_pass, dummy)
@@ -83,7 +83,7 @@ PACELINE_STRUCT(lockstep::Program, global_batch, min_part, grain, steps, epoch_s
                 names_last_step, breaks_after, breaks_in_step, exchanges, skips_every, skips_alone,
                 fails, garbage, spike_every, spike, hang, slow_load, is_slow_load_busy, validation,
                 copy, padding, multiple, sets_seed, validates_every, main_stops_at,
-                can_add_dry_runs, effort, has_single_samples, may_count)
+                can_add_dry_runs, effort, has_single_samples, may_count, computes_in_bfloat16)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
 PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults,
                 group_forming)

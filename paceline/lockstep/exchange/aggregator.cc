@@ -78,42 +78,42 @@ Payload Averager::average(const Terms& terms, const BucketFormat& format) {
     if (term.weight > 0) sent.push_back(term);
     total += term.weight;
   }
-  const bool is_lossy = compression::is_lossy(format.compression);
-  if (is_lossy && sent.size() == 1) return sent.front().values;
-  const MutablePayload payload =
-      pool_.take(std::max<std::size_t>(format.floats * sizeof(float), 1));
-  const std::span<float> mean = floats(payload);
-  if (is_lossy || sent.empty()) std::ranges::fill(mean, 0.0F);
-  if (sent.empty()) return pack(format, mean, pool_);
-  if (is_lossy) {
-    std::uint32_t groups = 1;
-    float largest = 0;
-    for (const Term& term : sent) {
-      add_unpacked(format, term.values, static_cast<float>(term.weight / total), mean);
-      groups = std::max(groups, summands_of(format, term.values).front().groups);
-      largest = std::max(largest, magnitude_of(format, term.values).largest);
-    }
-    return feedback_.pack(format, mean, pool_, groups, 4 * largest);  // See MergeGuard.
+  if (sent.empty()) return pack(format, std::vector<float>(format.floats), pool_);
+  return compression::is_lossy(format.compression) ? sparse_mean(sent, total, format)
+                                                   : dense_mean(sent, total, format);
+}
+
+Payload Averager::sparse_mean(std::span<const Term> terms, double total,
+                              const BucketFormat& format) {
+  if (terms.size() == 1) return terms.front().values;
+  const MutablePayload sums = pool_.take(std::max<std::size_t>(format.floats * sizeof(float), 1));
+  const std::span<float> mean = floats(sums);
+  std::ranges::fill(mean, 0.0F);
+  std::uint32_t groups = 1;
+  float largest = 0;
+  for (const Term& term : terms) {
+    add_unpacked(format, term.values, static_cast<float>(term.weight / total), mean);
+    groups = std::max(groups, summands_of(format, term.values).front().groups);
+    largest = std::max(largest, magnitude_of(format, term.values).largest);
   }
-  std::vector<optim::Weighted> weighted;
-  std::vector<Precision> types;  // A block that all workers have sent in one type goes back in it.
-  for (Term& term : sent) {
-    if (format.compression == Compression::BFloat16) {
-      std::vector<Precision> skipped;
-      const auto trained = compression::widen(term.values->bytes(), format.lossless, skipped);
-      compression::widen(trained, format.floats - format.lossless, types);
-      const MutablePayload unpacked = pool_.take(size_of(payload));
-      unpack(format, std::exchange(term.values, unpacked), floats(unpacked));
-    }
-    weighted.push_back({floats(term.values), static_cast<float>(term.weight / total)});
+  return feedback_.pack(format, mean, pool_, groups, 4 * largest);  // See MergeGuard.
+}
+
+Payload Averager::dense_mean(std::span<const Term> terms, double total,
+                             const BucketFormat& format) {
+  MutablePayload mean = pool_.take(dense_bytes(format));
+  const auto [wide, narrow] = dense_parts(format, mean);
+  std::vector<optim::Weighted> wide_terms;
+  std::vector<kernels::Term> narrow_terms;
+  for (const Term& term : terms) {
+    const auto share = static_cast<float>(term.weight / total);
+    wide_terms.push_back({floats(term.values).first(wide.count), share});
+    narrow_terms.push_back({dense_parts(format, term.values).back().values, share});
   }
-  optim::mean_into(mean, weighted, 1, processor_);
-  if (format.compression == Compression::Float32) return payload;
-  for (std::size_t block = 0; block < types.size(); ++block) {
-    const std::span<float> rest = mean.subspan(format.lossless + block * compression::kBlock);
-    compression::round_to(types[block], rest.first(std::min(compression::kBlock, rest.size())));
-  }
-  return pack_narrow(format, mean, types, pool_);
+  optim::mean_into(floats(mean).first(wide.count), wide_terms, 1, processor_);
+  optim::mean_into({static_cast<kernels::Half*>(narrow.values), narrow.count}, narrow_terms,
+                   processor_);
+  return mean;
 }
 
 core::Outputs Aggregator::step(Time now, const core::Input& input) {

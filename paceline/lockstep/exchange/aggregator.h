@@ -50,6 +50,9 @@ class Averager {
 
   static std::vector<Summand> forwarded(const Terms& terms, const BucketFormat& format);
   Payload average(const Terms& terms, const BucketFormat& format);
+  // `total` is the sum of the weights.
+  Payload sparse_mean(std::span<const Term> terms, double total, const BucketFormat& format);
+  Payload dense_mean(std::span<const Term> terms, double total, const BucketFormat& format);
 
   core::Outbox& out_;
   BufferPool& pool_;

@@ -17,7 +17,7 @@ struct Averaging : ::testing::Test {
   std::vector<std::pair<std::uint32_t, float>> send(std::uint32_t worker, protocol::Bucket bucket,
                                                     float value) {
     bucket.format.floats = std::max(bucket.format.floats, 1U);
-    const Payload payload = pack({}, {&value, 1}, pool);
+    const Payload payload = pack({.floats = 1}, {&value, 1}, pool);
     last = payload;
     std::vector<std::pair<std::uint32_t, float>> means;
     for (const core::Output& output :
@@ -58,6 +58,25 @@ TEST_F(Averaging, EachOfTwoWorkersGetsJustTheOtherSparseMessage) {
     damaged->bytes()[at] ^= std::byte{0x82};
     if (fits(format, damaged)) unpack(format, damaged, values);
     EXPECT_EQ(fits(format, slice(whole, 0, at)), at == size_of(first));
+  }
+}
+
+// In bfloat16, a partial sum of 64 would swallow each further term.
+TEST_F(Averaging, SixteenBitsAreAddedInFloat32AndRoundedOnce) {
+  const BucketFormat format{5, 300, 1, Compression::BFloat16};
+  const protocol::Bucket bucket{.weight = 1, .workers = 4, .format = format};
+  std::vector<float> values(format.floats);
+  core::Outputs outputs;
+  for (std::uint32_t rank = 0; rank < 4; ++rank) {
+    std::ranges::fill(values, rank == 0 ? 256.0F : 0.75F);
+    outputs =
+        role.step({}, core::Received{worker_node({rank}), bucket, pack(format, values, pool)});
+  }
+  ASSERT_EQ(outputs.size(), 4U);
+  for (const core::Output& output : outputs) {
+    unpack(format, std::get<core::Send>(output).payload, values);
+    EXPECT_EQ(values.front(), 64.5625F);
+    EXPECT_THAT(std::vector(values.begin() + 1, values.end()), ::testing::Each(64.5F));
   }
 }
 

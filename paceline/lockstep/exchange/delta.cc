@@ -36,7 +36,7 @@ void DeltaReader::open_next() {
   std::vector<float> lossless(delta_.groups > 0 ? format.lossless : 0);
   if (delta_.groups > 0) {
     const std::size_t blocks = std::min(bytes.size(), block_bytes(format, delta_.groups));
-    compression::add_decompressed(Compression::BFloat16, bytes.subspan(blocks), 1, lossless);
+    compression::add_decompressed(bytes.subspan(blocks), 1, lossless);
     bytes = bytes.first(blocks);
   }
   const auto first = std::as_bytes(std::span(lossless));

@@ -2,28 +2,24 @@
 
 #include <map>
 #include <span>
+#include <utility>
 #include <vector>
 
 #include "paceline/lockstep/exchange/packing.h"
-#include "paceline/processing/tensor_list.h"
 
 namespace paceline::lockstep {
-
-using processing::TensorView;
-
-// The types of a script's gradients, by the offset at which each type begins. The first is float32.
-using Precisions = std::map<std::size_t, Precision>;
 
 // A script's gradient in one exchange, and then its mean. It lies in the vector, except for the
 // tensors that the script lends. One pass converts and scales those into the buckets, and takes
 // their norm. Another pass copies their means straight from the buckets.
 //
-// Invariant: only an exchange in float32 has lent tensors.
+// Invariant: a mean has the same bits in the vector as in a lent tensor, so a replay gives them
+// too.
 class Gradient {
  public:
-  explicit Gradient(std::span<float> vector = {}, Precisions types = {},
+  explicit Gradient(std::span<float> vector = {},
                     processing::Processor& processor = processing::serial_processor())
-      : vector_(vector), types_(std::move(types)), processor_(&processor) {}
+      : vector_(vector), processor_(&processor) {}
 
   // Takes the tensors times `factor`. It lends those from `first_lent` on, which must live until
   // their buckets are packed, and copies the others. All calls lend with the same factor.
@@ -33,7 +29,7 @@ class Gradient {
     Payload payload;
     double squares = 0;  // Of the floats behind the lossless ones.
   };
-  Packed pack(const BucketFormat& format, BufferPool& pool) const;
+  Packed pack(const BucketFormat& format, BufferPool& pool) const;  // All formats are dense.
 
   void take_mean(const BucketFormat& format, const Payload& mean);  // The mean must fit.
   // Writes the mean times `factor` to the tensors. All their buckets must have a mean.
@@ -47,12 +43,11 @@ class Gradient {
   Runs runs_of(const BucketFormat& format) const;
 
   std::span<float> vector_;
-  Precisions types_;
   processing::Processor* processor_;
   float lent_factor_ = 1;
   // Both by their offsets.
   std::map<std::size_t, TensorView> lent_;
-  std::map<std::size_t, Payload> means_;
+  std::map<std::size_t, std::pair<BucketFormat, Payload>> means_;
 };
 
 }  // namespace paceline::lockstep

@@ -2,6 +2,9 @@
 
 #include <gmock/gmock.h>
 
+#include "paceline/base/random.h"
+#include "paceline/lockstep/exchange/exchange.h"
+
 namespace paceline::lockstep::gradient_test {
 
 using ::testing::ElementsAre;
@@ -21,8 +24,9 @@ TEST(Gradient, ALentTensorPassesTwoBucketsAndNeverTheVector) {
   for (const BucketFormat& format : {BucketFormat{4, 2}, BucketFormat{0, 4, 1}}) {
     const Gradient::Packed packed = gradient.pack(format, pool);
     squares += packed.squares;
-    std::vector<float> mean(format.floats, 1);
-    add_unpacked(format, packed.payload, 1, mean);
+    std::vector<float> mean(format.floats);
+    unpack(format, packed.payload, mean);
+    for (float& value : mean) ++value;
     gradient.take_mean(format, pack(format, mean, pool));
   }
   EXPECT_EQ(squares, 1 + 4 + 9 + 16);
@@ -32,16 +36,43 @@ TEST(Gradient, ALentTensorPassesTwoBucketsAndNeverTheVector) {
   EXPECT_THAT(lent, ElementsAre(6, 8, 10));
 }
 
-// Autocast gives bfloat16 values to float32 gradients too. Their mean needs all bits.
-TEST(Gradient, ABlockHasTheTypeOfItsWeightsWhateverItsValues) {
-  using enum Precision;
+// A worker that replays a step has lent nothing, and takes the same mean through its vector.
+TEST(Gradient, SixteenBitsRoundAllButTheLosslessFloatsAndAlikeForAllWorkers) {
   HeapPool pool;
-  std::vector<float> vector(512, 1);
-  const Gradient gradient(vector, {{128, Float16}, {300, BFloat16}});
-  std::vector<Precision> types;
-  compression::widen(gradient.pack({0, 512, 0, Compression::BFloat16}, pool).payload->bytes(), 512,
-                     types);
-  EXPECT_THAT(types, ElementsAre(Float32, Float16, Float32, BFloat16));
+  for (std::uint64_t seed = 0; seed < 50; ++seed) {
+    Rng rng(seed);
+    const std::vector<Tensor> tensors{{"buffer", {1 + rng.below(9)}, TensorKind::Buffer},
+                                      {"weight", {20 + rng.below(3000)}}};
+    const auto stripes = static_cast<std::uint32_t>(1 + rng.below(7));
+    const Layout layout = Layout(tensors).sliced({{2, 1}, stripes}).value();
+    std::vector<float> own(layout.size());
+    for (float& value : own) value = static_cast<float>(rng.unit() - 0.5);
+    const std::size_t first = layout.lossless();
+    std::vector<float> vector = own;
+    std::vector<float> lent(own.begin() + static_cast<std::ptrdiff_t>(first), own.end());
+    std::vector<float> replayed(own.size());
+    const std::array views{TensorView{lent.data(), kernels::Element::Float32, first, lent.size()}};
+    Gradient sender(vector);
+    Gradient replayer(replayed);
+    sender.load(views, 0.3F, first);
+    std::size_t bytes = 0;
+    for (std::uint32_t index = 0; index < layout.buckets(); ++index) {
+      const BucketFormat format = layout.format(index, Compression::BFloat16);
+      const Payload payload = sender.pack(format, pool).payload;
+      ASSERT_TRUE(fits(format, payload));
+      EXPECT_FALSE(fits(format, slice(payload, 0, size_of(payload) - 1)));
+      bytes += size_of(payload);
+      sender.take_mean(format, payload);
+      replayer.take_mean(format, payload);
+    }
+    sender.store(views, 1);
+    EXPECT_EQ(bytes, 4 * first + 2 * lent.size());
+    for (std::size_t i = 0; i < own.size(); ++i) {
+      const float rounded = kernels::from_bfloat16(kernels::to_bfloat16(0.3F * own[i]));
+      ASSERT_EQ(replayed[i], i < first ? own[i] : rounded) << "seed " << seed;
+      ASSERT_EQ(i < first ? vector[i] : lent[i - first], replayed[i]) << "seed " << seed;
+    }
+  }
 }
 
 }  // namespace paceline::lockstep::gradient_test

@@ -4,7 +4,6 @@
 #include <cstring>
 #include <utility>
 
-#include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 
 namespace paceline::lockstep {
@@ -13,11 +12,15 @@ namespace {
 // An aggregator never learns the model's size, so these bound what a peer can make it keep.
 constexpr std::size_t kMaxErrorFloats = std::size_t{1} << 31U;
 constexpr std::size_t kMaxErrors = std::size_t{1} << 16U;
+constexpr double kMaxErrorSquares = 1e76;  // Smaller errors are finite in bfloat16 too.
 
-Payload payload_with(std::span<const std::byte> bytes, BufferPool& pool) {
-  const MutablePayload payload = pool.take(bytes.size());
-  copy_to(bytes, payload->bytes().begin());
-  return payload;
+// The kernels only read the source of a pass.
+std::array<TensorView, 1> view_of(std::span<const float> values, std::size_t offset) {
+  return {{{const_cast<float*>(values.data()), kernels::Element::Float32, offset, values.size()}}};
+}
+
+std::size_t wide_floats(const BucketFormat& format) {
+  return format.compression == Compression::BFloat16 ? format.lossless : format.floats;
 }
 
 // It stands before the body of each summand.
@@ -32,6 +35,19 @@ std::span<const std::byte> bytes_in(const Payload& payload) {
 }
 
 }  // namespace
+
+std::size_t dense_bytes(const BucketFormat& format) {
+  const std::size_t wide = wide_floats(format);
+  return wide * sizeof(float) + (format.floats - wide) * sizeof(kernels::Half);
+}
+
+std::array<TensorView, 2> dense_parts(const BucketFormat& format, const Payload& payload) {
+  const std::size_t wide = wide_floats(format);
+  auto* const bytes = const_cast<std::byte*>(payload->bytes().data());
+  return {{{bytes, kernels::Element::Float32, format.begin, wide},
+           {bytes + wide * sizeof(float), kernels::Element::BFloat16, format.begin + wide,
+            format.floats - wide}}};
+}
 
 std::size_t block_bytes(const BucketFormat& format, std::uint32_t groups) {
   return sparse::Shape{format.depth, groups}.bytes(format.floats - format.lossless);
@@ -76,37 +92,32 @@ Payload pack_summands(std::span<const Summand> summands, BufferPool& pool) {
 Payload pack_blocks(std::uint32_t groups, std::span<const std::byte> blocks,
                     std::span<const float> lossless, BufferPool& pool) {
   std::vector<std::byte> body(blocks.begin(), blocks.end());
-  compression::compress(Compression::BFloat16, lossless, body);
+  compression::compress(lossless, body);
   return pack_summands({{{1, groups, std::make_shared<Buffer>(body)}}}, pool);
 }
 
 Payload pack(const BucketFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups, float limit) {
-  if (format.compression == Compression::Float32) return payload_with(std::as_bytes(values), pool);
-  if (format.compression == Compression::BFloat16) return pack_narrow(format, values, {}, pool);
+  if (format.compression != Compression::Sparse) {
+    Payload payload = pool.take(dense_bytes(format));
+    processing::gather(processing::serial_processor(), view_of(values, format.begin),
+                       dense_parts(format, payload));
+    return payload;
+  }
   std::vector<std::byte> bytes(block_bytes(format, groups));
   sparse::compress({format.depth, groups}, values.subspan(format.lossless), limit, bytes.data());
   return pack_blocks(groups, bytes, values.first(format.lossless), pool);
 }
 
-Payload pack_narrow(const BucketFormat& format, std::span<const float> values,
-                    std::span<const Precision> types, BufferPool& pool) {
-  std::vector<std::byte> bytes;
-  compression::compress(Compression::BFloat16, values.first(format.lossless), bytes);
-  compression::compress(format.compression, values.subspan(format.lossless), bytes, types);
-  return payload_with(bytes, pool);
-}
-
 bool fits(const BucketFormat& format, const Payload& payload) {
-  if (format.compression == Compression::Float32)
-    return payload && size_of(payload) == format.floats * sizeof(float);
   if (format.compression == Compression::Sparse) return !summands_of(format, payload).empty();
-  return payload && size_of(payload) <= compression::max_size(format.floats);
+  return payload && size_of(payload) == dense_bytes(format);
 }
 
 void unpack(const BucketFormat& format, const Payload& payload, std::span<float> values) {
-  if (format.compression == Compression::Float32) {
-    copy_to(floats(payload), values.begin());
+  if (format.compression != Compression::Sparse) {
+    processing::scatter(processing::serial_processor(), view_of(values, format.begin),
+                        dense_parts(format, payload));
     return;
   }
   std::ranges::fill(values, 0.0F);
@@ -115,21 +126,13 @@ void unpack(const BucketFormat& format, const Payload& payload, std::span<float>
 
 void add_unpacked(const BucketFormat& format, const Payload& payload, float factor,
                   std::span<float> sums) {
-  if (format.compression == Compression::Sparse) {
-    for (const auto& [share, groups, body] : summands_of(format, payload)) {
-      const std::span<const std::byte> bytes = bytes_in(body);
-      sparse::add_decompressed({format.depth, groups}, bytes.data(), factor * share,
-                               sums.subspan(format.lossless));
-      compression::add_decompressed(Compression::BFloat16,
-                                    bytes.subspan(block_bytes(format, groups)), factor * share,
-                                    sums.first(format.lossless));
-    }
-    return;
+  for (const auto& [share, groups, body] : summands_of(format, payload)) {
+    const std::span<const std::byte> bytes = bytes_in(body);
+    sparse::add_decompressed({format.depth, groups}, bytes.data(), factor * share,
+                             sums.subspan(format.lossless));
+    compression::add_decompressed(bytes.subspan(block_bytes(format, groups)), factor * share,
+                                  sums.first(format.lossless));
   }
-  const std::size_t lossless = format.compression == Compression::Float32 ? 0 : format.lossless;
-  const auto rest = compression::add_decompressed(Compression::BFloat16, payload->bytes(), factor,
-                                                  sums.first(lossless));
-  compression::add_decompressed(format.compression, rest, factor, sums.subspan(lossless));
 }
 
 sparse::Magnitude magnitude_of(const BucketFormat& format, const Payload& payload) {
@@ -162,14 +165,18 @@ Payload ErrorFeedback::pack(const BucketFormat& format, std::span<float> values,
                             std::uint32_t groups, float limit) {
   const std::span<float> lossy = values.subspan(format.lossless);
   if (const auto last = last_.extract(format)) {
-    compression::add_decompressed(Compression::BFloat16, last.mapped(), 1, lossy);
+    for (std::size_t i = 0; i < lossy.size(); ++i)
+      lossy[i] += kernels::from_bfloat16(last.mapped()[i]);
   }
   Payload payload = lockstep::pack(format, values, pool, groups, limit);
   add_unpacked(format, payload, -1, values);
-  compression::round_to(Precision::BFloat16, lossy);
-  if (is_finite(lossy) && (floats_ += lossy.size()) <= kMaxErrorFloats &&
+  std::vector<kernels::Half> errors(lossy.size());
+  const std::array part{TensorView{errors.data(), kernels::Element::BFloat16, 0, errors.size()}};
+  const double squares =
+      processing::gather(processing::serial_processor(), view_of(lossy, 0), part).front().squares;
+  if (squares < kMaxErrorSquares && (floats_ += lossy.size()) <= kMaxErrorFloats &&
       next_.size() < kMaxErrors) {
-    compression::compress(Compression::BFloat16, lossy, next_[format] = {});
+    next_[format] = std::move(errors);
   }
   return payload;
 }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <cmath>
 #include <cstdint>
 #include <map>
@@ -9,25 +10,30 @@
 #include "paceline/base/bytes.h"
 #include "paceline/compression/compressor.h"
 #include "paceline/compression/sparse.h"
+#include "paceline/processing/tensor_list.h"
 #include "paceline/protocol/messages.h"
 
 // This file turns the floats of one bucket into its payload, and back.
 namespace paceline::lockstep {
 
 namespace sparse = compression::sparse;
-using compression::Precision;
+using processing::TensorView;
 using protocol::BucketFormat;
 using protocol::Encoding;
+
+// A payload in Float32 or BFloat16 is dense. It has float32 values, and then bfloat16 values. The
+// lossless floats are always among the first.
+std::size_t dense_bytes(const BucketFormat& format);
+// Returns these two parts, for the kernels. Only the payload's maker may write to them.
+std::array<TensorView, 2> dense_parts(const BucketFormat& format, const Payload& payload);
 
 // Only Sparse uses `groups` and `limit`, as in sparse::compress().
 Payload pack(const BucketFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups = 1, float limit = HUGE_VALF);
-// Packs with Compression::BFloat16. `types` has one for each block of trained weights.
-Payload pack_narrow(const BucketFormat& format, std::span<const float> values,
-                    std::span<const Precision> types, BufferPool& pool);
 bool fits(const BucketFormat& format, const Payload& payload);
 // The payload must fit.
 void unpack(const BucketFormat& format, const Payload& payload, std::span<float> values);
+// Adds the values of a sparse payload, times `factor`.
 void add_unpacked(const BucketFormat& format, const Payload& payload, float factor,
                   std::span<float> sums);
 // Measures a bucket of a merge, without the header and the buffers.
@@ -65,7 +71,7 @@ class ErrorFeedback {
                std::uint32_t groups = 1, float limit = HUGE_VALF);
 
  private:
-  using Errors = std::map<BucketFormat, std::vector<std::byte>>;
+  using Errors = std::map<BucketFormat, std::vector<kernels::Half>>;
 
   std::uint64_t id_ = 0;
   Errors last_;

@@ -8,6 +8,7 @@ namespace {
 
 using protocol::Mode;
 using ::testing::ElementsAre;
+using ::testing::EndsWith;
 using ::testing::HasSubstr;
 using ::testing::Pair;
 
@@ -73,21 +74,61 @@ TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
   }
 }
 
-TEST_F(Choice, TheReasonForASlowLinkNamesMerges) {
+TEST_F(Choice, TheReasonForASlowLinkEstimatesTheOptionsThatTheScriptMayUse) {
   add(1);
-  add(1, 0, 20);
-  EXPECT_THAT(reason(), HasSubstr("a faster network would help. Or try --merge"));
+  add(1, 0, 40);
+  EXPECT_THAT(reason(),
+              HasSubstr("a faster network would help. Or try --sync dssp (up to 1.6 times "
+                        "as fast) or --merge (up to 2.0 times as fast)"));
   input.suits_merges = false;
-  EXPECT_EQ(reason().find("--merge"), std::string::npos);
-  input.suits_merges = input.user.is_exact = true;
-  EXPECT_EQ(reason().find("--merge"), std::string::npos);
+  EXPECT_THAT(reason(),
+              EndsWith("--sync dssp (up to 1.6 times as fast), which changes the result"));
+  input.suits_servers = false;
+  EXPECT_THAT(reason(), EndsWith("would help"));
+  input.suits_merges = input.suits_servers = input.user.is_exact = true;
+  EXPECT_THAT(reason(), EndsWith("would help"));
+  input.user.is_exact = false;
+  workers[1].link.seconds_per_byte *= 2;
+  EXPECT_THAT(reason(), HasSubstr("Or try --merge"));
+}
+
+TEST_F(Choice, OnlyGradientsThatLeaveTheHostAreRoundedAndOnlyIfTheUserAllowsIt) {
+  const auto compression = [&] { return chosen(chosen()).encoding.compression; };
+  add(1);
+  add(1, 0, 1000);
+  const Plan wide = chosen();
+  EXPECT_EQ(wide.encoding.compression, Compression::Float32);
+  input.computes_in_bfloat16 = true;
+  EXPECT_EQ(chosen(wide).encoding.compression, Compression::BFloat16);
+  EXPECT_THAT(reason(), HasSubstr("over TLS in bfloat16"));
+  for (const UserChoices& user :
+       {UserChoices{.is_exact = true}, {.compression = Compression::Float32}}) {
+    input.user = user;
+    EXPECT_EQ(compression(), Compression::Float32);
+  }
+  input.user = {};
+  workers[1].is_remote = false;
+  EXPECT_EQ(compression(), Compression::Float32);
+}
+
+// The whole step takes 1.6 s, and the gradient 1 s on the link.
+TEST_F(Choice, WorkersTryALargeModelIfTheWireAloneAllowsAGain) {
+  add(0.1);
+  add(0.1, 0, 4000);
+  workers[0].link = {};
+  input.float32_bytes = 4 * 124e6;
+  input.first_share = 0.31;
+  input.buckets = 119;
+  EXPECT_NEAR(chosen().step_seconds, 0.8 + 1.01 - 0.53, 0.01);
+  workers[1].overheads[Traffic::Gradients] = 0.8;
+  EXPECT_EQ(chosen().mode, Mode::Alone);
 }
 
 TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {
   add(1);
   add(1, 0, 200);
   EXPECT_EQ(chosen().mode, Mode::Alone);
-  input.bf16_share = 1;
+  input.has_bfloat16_weights = true;
   workers[1].link.seconds_per_byte /= 2;
   EXPECT_EQ(chosen().encoding.compression, Compression::BFloat16);
 }

@@ -22,8 +22,8 @@ struct Estimator {
   bool is_remote(const Plan& plan) const;
   // Returns the seconds in which the worker's script copies and encodes for one round.
   double overhead(const Candidate& worker, Traffic traffic) const;
-  // Returns the seconds by which a lossless exchange would lengthen a step of these workers.
-  double lossless_exchange(const Plan& plan) const;
+  // Returns the seconds by which an exchange of gradients would lengthen a step of these workers.
+  double gradient_exchange(const Plan& plan) const;
   double gradient_wait(const Plan& plan) const;  // The same without the scripts' copies.
 
   const PlannerInput& input;

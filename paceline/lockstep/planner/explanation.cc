@@ -53,7 +53,7 @@ std::string split_text(const Estimator& estimator, const Plan& plan, const std::
   const std::string why =
       estimator.input.user.merges || estimator.input.user.forces_sharing
           ? "as you have asked"
-          : cat("because an exchange takes ", time_text(estimator.lossless_exchange(plan)),
+          : cat("because an exchange takes ", time_text(estimator.gradient_exchange(plan)),
                 " beside a step of ", time_text(step));
   const sync::Batching& batch = estimator.input.batch;
   const bool keeps_batches = batch.grain > 1 && batch.multiple % batch.grain == 0;
@@ -66,7 +66,9 @@ std::string split_text(const Estimator& estimator, const Plan& plan, const std::
 std::string synchronous_text(const Estimator& estimator, const Plan& plan) {
   const std::string backend = estimator.input.backend(plan);
   if (!backend.empty()) return cat("make synchronous steps over ", backend, " (not encrypted)");
-  return cat("make synchronous steps", estimator.is_remote(plan) ? " over TLS" : "");
+  if (!estimator.is_remote(plan)) return "make synchronous steps";
+  const bool is_short = plan.encoding.compression == Compression::BFloat16;
+  return cat("make synchronous steps over TLS", is_short ? " in bfloat16" : "");
 }
 
 std::string merge_text(const Plan& plan) {
@@ -107,6 +109,41 @@ const char* cost_text(const Estimator& estimator, double step) {
   return "too few steps remain to make up for the start-up cost of another worker";
 }
 
+// Under an asynchronous policy the workers compute while their gradients travel. A slow link gets
+// four bits for each weight.
+double asynchronous_seconds(const Estimator& estimator, const Plan& shared) {
+  double sending = 0;
+  for (const Candidate& worker : estimator.members(shared)) {
+    if (worker.is_remote)
+      sending += worker.link.seconds_per_byte * estimator.input.float32_bytes / 8;
+  }
+  return std::max(sending, CostModel::of(shared.mode, estimator)->compute(shared));
+}
+
+double merging_seconds(const Estimator& estimator) {
+  PlannerInput input = estimator.input;
+  input.user = {.merges = true};
+  input.corrections = {};
+  const std::optional<Plan> plan = choose(input, estimator.all, {});
+  return plan ? plan->step_seconds : HUGE_VAL;
+}
+
+// Names the other ways of training that this script may use, if their steps would be faster.
+std::string alternatives_text(const Estimator& estimator, const Plan& shared) {
+  const PlannerInput& input = estimator.input;
+  if (input.user.is_exact) return "";
+  std::vector<std::string> options;
+  const auto add = [&](const char* option, double seconds) {
+    if (kMinGain * seconds < estimator.alone)
+      options.push_back(
+          cat(option, " (up to ", fixed(estimator.alone / seconds, 1), " times as fast)"));
+  };
+  if (input.suits_servers) add("--sync dssp", asynchronous_seconds(estimator, shared));
+  if (input.suits_merges) add("--merge", merging_seconds(estimator));
+  if (options.empty()) return "";
+  return cat(". Or try ", join(options, " or "), ", which changes the result");
+}
+
 // Says what would let a second worker help.
 std::string obstacle_text(Estimator estimator, WorkerId reference) {
   const PlannerInput& input = estimator.input;
@@ -127,11 +164,11 @@ std::string obstacle_text(Estimator estimator, WorkerId reference) {
   const double step = gradients->step_seconds(plan);
   if (step * kMinGain < estimator.alone)
     return cat(cost_text(estimator, step + gradients->amortized_overhead(plan)),
-               "; --split-batches on uses all workers");
-  const bool may_merge = input.suits_merges && !input.user.is_exact;
-  return cat("an exchange takes ", time_text(estimator.lossless_exchange(plan)),
+               "; --split-batches on uses all workers",
+               input.may_share ? "" : alternatives_text(estimator, plan));
+  return cat("an exchange takes ", time_text(estimator.gradient_exchange(plan)),
              " and a whole step ", time_text(estimator.alone), "; ", kNetworkObstacle,
-             may_merge ? ". Or try --merge, which sends less, but changes the result" : "");
+             alternatives_text(estimator, plan));
 }
 
 }  // namespace

@@ -26,12 +26,14 @@ class GradientModel final : public CostModel {
   using CostModel::CostModel;
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    Plan plan{.mode = Mode::Synchronous, .encoding = input_.lossless()};
+    Plan plan{.mode = Mode::Synchronous};
     if (!split(plan, workers, estimator_.participation, Traffic::Gradients)) return {};
+    plan.encoding = input_.gradient_encoding(estimator_.members(plan));
     return {with_old_sizes(std::move(plan))};
   }
 
   std::optional<Plan> renew(Plan current) const override {
+    current.encoding = input_.gradient_encoding(estimator_.members(current));
     return covers_its_steps(current) ? std::optional(current) : std::nullopt;
   }
 

@@ -59,7 +59,8 @@ void Corrections::observe(const PlannerInput& input, std::span<const Candidate> 
 
 void Corrections::observe_collective(const PlannerInput& input, std::span<const Candidate> workers,
                                      double seconds) {
-  remember(collectives_, seconds / exchange_seconds(input, workers, input.lossless()));
+  remember(collectives_,
+           seconds / exchange_seconds(input, workers, input.gradient_encoding(workers)));
 }
 
 double Corrections::gradient_ratio(bool is_remote) const {
@@ -70,12 +71,12 @@ double Corrections::gradient_seconds(const PlannerInput& input, std::span<const 
                                      double backward) const {
   if (input.backend(workers).empty()) return own_link_seconds(input, workers, backward);
   return median_or(collectives_, kMinCorrection) *
-         exchange_seconds(input, workers, input.lossless());
+         exchange_seconds(input, workers, input.gradient_encoding(workers));
 }
 
 double Corrections::own_link_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                      double backward) const {
-  const double expected = exchange_seconds(input, workers, input.lossless());
+  const double expected = exchange_seconds(input, workers, input.gradient_encoding(workers));
   // Within one host, the exchange uses the cores that train, so it cannot overlap the backward
   // pass.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
@@ -120,23 +121,34 @@ double PlannerInput::bytes(Encoding encoding) const {
   const double trained = float32_bytes - lossless_bytes;
   if (encoding.compression == Compression::Sparse)
     return trained * encoding.bits / 32 + kRoundBytes + std::min(lossless_bytes, trained / 320);
-  const double halved = encoding.compression == Compression::BFloat16 ? bf16_share : 0;
-  return trained * (1 - halved / 2) + lossless_bytes;
+  return (encoding.compression == Compression::BFloat16 ? trained / 2 : trained) + lossless_bytes;
 }
 
 Encoding PlannerInput::lossless() const {
-  const bool is_short = bf16_share > 0 && user.compression != Compression::Float32;
+  const bool is_short = has_bfloat16_weights && user.compression != Compression::Float32;
   return {is_short ? Compression::BFloat16 : Compression::Float32};
 }
 
-// Without aggregators all bytes pass the coordinator's link, up and down at the same time.
+// A gradient that was computed in bfloat16 has hardly more bits than that. Within one host,
+// rounding would save next to nothing. A collective would also add in 16 bits.
+Encoding PlannerInput::gradient_encoding(std::span<const Candidate> workers) const {
+  const bool may_round =
+      computes_in_bfloat16 && !user.is_exact && user.compression != Compression::Float32;
+  const bool rounds =
+      may_round && std::ranges::any_of(workers, &Candidate::is_remote) && backend(workers).empty();
+  return rounds ? Encoding{Compression::BFloat16} : lossless();
+}
+
+// Without aggregators all bytes pass the coordinator's link, up and down at the same time. Those of
+// its own host's workers do not.
 double exchange_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                         Encoding encoding) {
   if (const auto found = spread(input, workers, encoding)) return found->seconds;
+  const bool has_network = std::ranges::any_of(workers, &Candidate::is_remote);
   Link all{0, 0};
   for (const Candidate& worker : workers) {
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
-    all.seconds_per_byte += worker.link.seconds_per_byte;
+    if (worker.is_remote || !has_network) all.seconds_per_byte += worker.link.seconds_per_byte;
   }
   return all.seconds(input.bytes(encoding) * (1 + 1 / input.buckets));
 }

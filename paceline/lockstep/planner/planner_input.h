@@ -111,9 +111,10 @@ struct UserChoices {
 
 struct PlannerInput {
   sync::Batching batch;
-  double float32_bytes = 0;   // Size of an exchange without compression.
-  double lossless_bytes = 0;  // Size of the buffers in it.
-  double bf16_share = 0;
+  double float32_bytes = 0;           // Size of an exchange without compression.
+  double lossless_bytes = 0;          // Size of the buffers in it.
+  bool has_bfloat16_weights = false;  // All trained ones, on all workers.
+  bool computes_in_bfloat16 = false;  // As under autocast.
   double first_share = 0;  // Share of the first trained tensor, whose gradient comes last.
   double buckets = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
@@ -124,6 +125,7 @@ struct PlannerInput {
   Backends backends = {};                    // Of torch.distributed, for synchronous steps.
   std::set<WorkerId> late = {};              // Workers that are expected back.
   double audit_gap = HUGE_VAL;  // Steps between two audits whose passes replace parts of steps.
+  bool suits_servers = true;    // False if the parameter server would refuse the script.
   bool suits_merges = true;     // False if merges would harm the script.
   bool may_share = true;        // False while the GainCheck pauses the sharing.
   std::optional<TimedSteps> timed = {};  // Set if sharing was slower than one worker.
@@ -134,6 +136,7 @@ struct PlannerInput {
 
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
+  Encoding gradient_encoding(std::span<const Candidate> workers) const;  // of their shared steps
   bool is_indivisible() const { return batch.samples < 2 * batch.min_part; }
 };
 

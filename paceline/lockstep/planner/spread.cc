@@ -150,10 +150,7 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
 
 // A link passes only two handles of shared memory at once. It would copy a third bucket.
 std::optional<Spread> within_host(const PlannerInput& input, Encoding encoding) {
-  if (encoding.compression != Compression::Float32 ||
-      input.float32_bytes < kHostBuckets * kMinHostBucketBytes) {
-    return std::nullopt;
-  }
+  if (input.bytes(encoding) < kHostBuckets * kMinHostBucketBytes) return std::nullopt;
   const double floats = input.float32_bytes / sizeof(float);
   const double stripes =
       std::max(kHostBuckets, std::ceil(2 * floats / protocol::kMaxHostBucketFloats));

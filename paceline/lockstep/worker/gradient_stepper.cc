@@ -26,15 +26,12 @@ Action GradientStepper::begin_step() {
 }
 
 Gradient GradientStepper::new_gradient() const {
-  return Gradient(script_.vector, script_.precisions, script_.processor);
+  return Gradient(script_.vector, script_.processor);
 }
 
-// The script compares its buffers with their mean in the vector. Beside a GradScaler it also looks
-// there for an overflow.
+// The script compares its buffers with their mean in the vector.
 void GradientStepper::load(std::span<const TensorView> tensors, float factor) {
-  const bool lends =
-      assign().encoding.compression == Compression::Float32 && !assign().overflow.has_scaler;
-  gradient_.load(tensors, factor, lends ? script_.layout.lossless() : script_.vector.size());
+  gradient_.load(tensors, factor, script_.layout.lossless());
 }
 
 void GradientStepper::ready(std::size_t offset, double weight) {

@@ -58,8 +58,7 @@ struct Assignment {
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only
-// the vector and `precisions`. Between two steps the script's state is a replica, and `position`
-// describes it.
+// the vector. Between two steps the script's state is a replica, and `position` describes it.
 struct ScriptState {
   ScriptState(const protocol::Enroll& script, BufferPool& pool,
               processing::Processor& kernels = processing::serial_processor())
@@ -96,7 +95,6 @@ struct ScriptState {
   const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
                                                       std::free};
   std::span<float> vector;  // The header, and then a gradient.
-  Precisions precisions;
   Rng ids;
   protocol::Position position;
   bool is_behind = false;       // The script passes epochs, and its position stays where it was.

@@ -8,7 +8,7 @@ TEST_F(StateTransferTest, OnlyTheBackupOutlivesALink) {
   core::Outputs transfer;
   core::Outbox out;
   out.begin({}, transfer);
-  const Payload bytes = pack({}, std::vector<float>{7}, pool);
+  const Payload bytes = pack({.floats = 1}, std::vector<float>{7}, pool);
   send_replica(worker_node({0}), 1, std::nullopt, {{.step = 5}, bytes, bytes}, 1U << 20U, out);
   for (const core::Output& output : transfer)
     receive(std::get<core::Send>(output).message, std::get<core::Send>(output).payload);

@@ -40,7 +40,9 @@ struct WorkerFixture : ::testing::Test {
             .covers = {{2 * step, 2}},
             .route = {.workers = 2}};
   }
-  Payload mean_of(float value) { return pack({}, std::vector<float>{0, 0, value}, pool); }
+  Payload mean_of(float value) {
+    return pack({.floats = 3}, std::vector<float>{0, 0, value}, pool);
+  }
   void commit(std::uint64_t number, float mean) {
     receive(protocol::Mean{{number}}, mean_of(mean));
     receive(protocol::Commit{{number}, 2});

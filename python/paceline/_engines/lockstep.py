@@ -27,6 +27,7 @@ from paceline._engines.worker_exchange import WorkerExchange
 from paceline._state import state
 from paceline._state.base import MergeTask
 from paceline._state.replica import Replica, essential_bytes
+from paceline._state.tensors import FlatModel
 from paceline._worker import Action, BaseRole, LockstepWorker, MergeKind, Position, StateBuffer
 
 _SNAPSHOTS = (Action.SNAPSHOT, Action.BRIEF_SNAPSHOT, Action.RESULT_SNAPSHOT)
@@ -75,13 +76,23 @@ class LockstepBackend:
         self._global_batch, self._replica = enrollment.global_batch, replica
         self._uses_vector = False
         self._is_scaled = _is_scaled(replica)
-        self._exchange = WorkerExchange(self._worker, replica.model, self._is_scaled)
+        self._exchange = WorkerExchange(self._worker, replica.model)
+        # Sixteen bits lose nothing only while all workers have such weights. A script may convert its model later.
+        self._narrow_weights = [*replica.model.parameters[:1], *replica.model.parameters[-1:]]
+        if _bfloat16_share(replica.model) < 1:
+            self._report_wide_weights()
+
+    def _report_wide_weights(self) -> None:
+        self._narrow_weights = []
+        self.report(Effect.NOTE, "has_wide_weights", "")
 
     # ---- one step, in the order of the calls ----
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         # A script may set an interval such as 1e3, or a huge one so that it never saves.
         sync_step = math.ceil(min(max(sync_step, 0), MAX_COUNT))
+        if self._narrow_weights and any(weight.dtype != torch.bfloat16 for weight in self._narrow_weights):
+            self._report_wide_weights()
         action = self._ask(lambda: self._worker.next(epoch, until, sync_step))
         if action is not Action.TRAIN:
             return self._pause(action)
@@ -315,8 +326,6 @@ class LockstepBackend:
 def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> str:
     """Returns the JSON that paceline/python_bridge/description.h explains."""
     model = replica.model
-    types = model.gradient_types(_is_scaled(replica))
-    half_precision = sum(weight.numel() for weight, dtype in zip(model.parameters, types) if dtype.itemsize == 2)
     return json.dumps(
         dataclasses.asdict(settings)
         | dataclasses.asdict(enrollment)
@@ -328,9 +337,14 @@ def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> s
             "device": gpu.describe(model.one_per_device),
             "phase": enrollment.phase._asdict(),
             "auditing": enrollment.auditing._asdict(),
-            "bf16_share": half_precision / model.size,
+            "bf16_share": _bfloat16_share(model),
         }
     )
+
+
+def _bfloat16_share(model: FlatModel) -> float:
+    types = model.gradient_types(is_scaled=False)
+    return types.count(torch.bfloat16) / max(len(types), 1)
 
 
 def _is_scaled(replica: Replica) -> bool:

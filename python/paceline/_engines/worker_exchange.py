@@ -10,9 +10,8 @@ from paceline._base import saving
 from paceline._base.backend import Rerouted
 from paceline._state.flat_view import FlatView
 from paceline._state.tensors import FlatModel
-from paceline._worker import TensorList, LockstepWorker, Outcome, Precision
+from paceline._worker import TensorList, LockstepWorker, Outcome
 
-_PRECISIONS = {torch.float16: Precision.FLOAT16, torch.bfloat16: Precision.BFLOAT16, torch.float32: Precision.FLOAT32}
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 # Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
 _POLL_SECONDS = 0.0003
@@ -37,18 +36,12 @@ class _LendingView(FlatView):
 class WorkerExchange:
     """The `RunExchange` of one phase. A `CollectiveExchange` reaches the coordinator through it too."""
 
-    def __init__(self, worker: LockstepWorker, model: FlatModel, is_scaled: bool) -> None:
+    def __init__(self, worker: LockstepWorker, model: FlatModel) -> None:
         self._worker, self.vector = worker, worker.vector()
         self.flat = _LendingView(worker, model, self.vector)
         self.set_flags, self.reduced_flags, self.ready = worker.set_flags, worker.reduced_flags, worker.ready
         self.count_overhead, self.withdraw_mean = worker.count_overhead, worker.withdraw_mean
         self.offer, self.has_outcome = worker.offer, worker.has_outcome
-        # The worker needs only the offsets at which the gradients' type changes.
-        previous = torch.float32
-        for offset, dtype in zip(model.offsets[model.buffer_count :], model.gradient_types(is_scaled)):
-            if dtype != previous:
-                worker.set_precision(len(model.names) + 1 + offset, _PRECISIONS[dtype])
-            previous = dtype
 
     def arrivals(self) -> Iterator[int]:
         is_over, offset = False, len(self.vector)

@@ -43,6 +43,14 @@ class Norm:
         return math.sqrt(self._squares + sum(float(norm) ** 2 for norm in self._others))
 
 
+def find_overflows(parameters: Sequence[torch.Tensor]) -> set[torch.Tensor]:
+    """Returns the parameters whose gradients are not finite."""
+    gradients = {parameter: parameter.grad.detach() for parameter in parameters if parameter.grad is not None}
+    if math.isfinite(Norm([*gradients.values()])):  # One norm is cheaper than a check of each tensor.
+        return set()
+    return {parameter for parameter, gradient in gradients.items() if not gradient.to_dense().isfinite().all()}
+
+
 class GradientSampler:
     """Condenses the gradients of a model to few tensors for `Norm`.
 

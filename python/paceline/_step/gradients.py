@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import math
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -20,7 +19,7 @@ import torch
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Assignment, RunExchange, StepFlags
-from paceline._state.norms import Norm, NormCheck
+from paceline._state.norms import Norm, NormCheck, find_overflows
 from paceline._state.tensors import FlatModel, parameters_of
 from paceline._step.gradient_exchange import GradientExchange
 from paceline._step.memory import Accumulator
@@ -175,6 +174,8 @@ class GradientAverager:
         self.deferred = self.backward_passes = self.joined_passes = 0
         self.is_pending, self.is_failed, self.is_audit_only = False, is_failed, False
         self.has_edited_open = False
+        self._follows_scaler = bool(assignment and assignment.has_scaler)
+        self._overflows: set[torch.Tensor] = set()  # Parameters whose last mean is not finite.
 
     def announce_loss(self, loss: torch.Tensor | None) -> None:
         """A backward pass begins at this loss, or with None at something else.
@@ -303,6 +304,8 @@ class GradientAverager:
         self.is_failed, result = total is None, reduced.result
         if total:
             self.reduced_schedule_flags = ScheduleFlags(result.schedule_priority, result.schedule_value)
+        if total and self._follows_scaler and not any(map(_compat.has_scaled, self._scalers)):
+            self._overflows = find_overflows(self._model.parameters)
         if total and self.skip_tracker:
             self.skip_tracker.follow(reduced, self.backward_passes)
             self.is_failed = self.skip_tracker.must_repeat
@@ -316,15 +319,9 @@ class GradientAverager:
     def has_overflow(self, optimizer: torch.optim.Optimizer) -> bool:
         """Says whether a gradient of this optimizer is not finite.
 
-        It reads the exchanged mean, because clipping may have changed `.grad`.
+        It remembers that of the exchanged mean, because clipping may have changed `.grad`.
         """
-        if not self.exchange.route:
-            return False
-        model, flat = self._model, self.exchange.route.flat
-        if math.isfinite(Norm(flat.views[model.buffer_count :])):  # One norm is cheaper than a check of each tensor.
-            return False
-        own = set(parameters_of(optimizer))
-        return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
+        return not self._overflows.isdisjoint(parameters_of(optimizer))
 
     # ---- factors, losses and hooks ----
 

@@ -13,6 +13,7 @@ from paceline._step.watchers.audit import Auditor
 from paceline._step.watchers.average_updates import AverageUpdates
 from paceline._step.watchers.backward_events import BackwardEvents
 from paceline._step.watchers.backward_writes import BackwardWrites
+from paceline._step.watchers.bfloat16 import BFloat16Watch
 from paceline._step.watchers.carried_state import CarriedState
 from paceline._step.watchers.counters import CounterWatch, SkipWatch
 from paceline._step.watchers.diagnostics import CopyWatch, UnknownParameterWatch
@@ -57,7 +58,7 @@ class OpenPhase:
             writes,  # Its copy must not count as time of the auditor's pass.
             self.auditor,
             backward_writes,
-            BackwardEvents(setup, self.gradients, backward_writes, self.listeners),
+            BackwardEvents(setup, self.gradients, backward_writes, BFloat16Watch(backend), self.listeners),
             FrequencyScaling(setup, backend, replica.model),
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),

@@ -311,7 +311,10 @@ Setup with_variants(Setup setup, std::uint64_t seed) {
   setup.program.may_count =
       !setup.program.can_add_dry_runs && Rng(seed).stream("counter").chance(1, 2);
   Rng rng = Rng(seed).stream("transport");
-  if (rng.below(5) < 3) return setup;
+  if (rng.below(5) < 3) {  // A collective would not round.
+    setup.program.computes_in_bfloat16 = Rng(seed).stream("autocast").chance(1, 2);
+    return setup;
+  }
   setup.run.transport = core::Transport::Collective;
   setup.collective_faults = {rng.below(2), 50};
   constexpr double kFormingSeconds[] = {0, 0.05, 0.05, 0.5, 4, 40};  // The last one is too long.

@@ -7,6 +7,13 @@
 namespace paceline::sim::lockstep {
 namespace {
 
+// Rounded gradients leave each step complete.
+bool differs(const core::LockstepStats& stats) {
+  return std::ranges::any_of(stats.differences, [](const core::Difference& difference) {
+    return difference.kind != "bfloat16";
+  });
+}
+
 // The first host may have no worker, and outlive all others.
 bool loses_all_workers(const TestScenario& cluster) {
   for (Site site = 0; site < cluster.hosts.size(); ++site) {
@@ -122,7 +129,7 @@ std::string Invariants::check_verdict(const Outcome& outcome) const {
   // After a fault of a host, the statistics and the checkpoint may have different coordinators.
   const bool has_one_leader =
       setup_.cluster.host_faults.empty() && setup_.cluster.host_cuts.empty();
-  if (stats.differences.empty())
+  if (!differs(stats))
     return outcome.saved->is_exact || !has_one_leader
                ? ""
                : "invariant 14: the run hides an incomplete step";
@@ -165,7 +172,7 @@ std::string Invariants::check_complete(const Outcome& outcome) const {
   const std::uint64_t trained = paceline::lockstep::count_of(saved.trained);
   // A loop that may count gets no extra step for its last backlog, and the verdict must say so.
   const bool may_lack =
-      ends_without_notice() || (program.may_count && !outcome.stats.lockstep->differences.empty());
+      ends_without_notice() || (program.may_count && differs(*outcome.stats.lockstep));
   if (saved.step >= steps && (may_lack || trained == steps * program.global_batch)) return {};
   return cat("invariant 10: a complete run saves step ", saved.step, " with ", trained,
              " positions");

@@ -89,7 +89,9 @@ void Judge::skipped(const Ranges& parts) {
 // A script that skips a synchronous step takes it that all others skip it too. If they are lost,
 // nobody can know better.
 void Judge::see(const protocol::Assign& assign) {
-  is_rounded_ = is_rounded_ || compression::is_lossy(assign.encoding.compression);
+  constexpr float kBFloat16Tolerance = 1e-2F;
+  is_rounded_ = is_rounded_ || assign.encoding.compression != Compression::Float32;
+  if (assign.encoding.compression == Compression::BFloat16) tolerance_ = kBFloat16Tolerance;
   const bool is_skipped =
       paceline::lockstep::exchanges_gradients(assign.mode) && program_.skips(assign.step, 0, 1);
   if (is_skipped && (has_faults_ || !program_.skips_alone)) skipped(assign.covers);
@@ -108,7 +110,7 @@ std::string Judge::check(std::span<const float> model, const protocol::Position&
   }
   for (std::size_t i = 0; i < kWeights; ++i) {
     const float alone = alone_.at(position.step)[i];
-    if (std::abs(model[i] - alone) < 1e-4F) continue;
+    if (std::abs(model[i] - alone) < tolerance_) continue;
     return cat("invariant 14: an exact replica has the weight ", model[i], " at step ",
                position.step, ", and the script alone has ", alone);
   }

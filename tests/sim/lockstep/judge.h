@@ -56,6 +56,7 @@ class Judge final : public Learner {
   const Program& program_;
   bool has_faults_;
   std::size_t counters_;
+  float tolerance_ = 1e-4F;  // Largest distance of a weight from that of the script alone.
   bool is_rounded_ = false;  // A vector was compressed, so the counters mean nothing.
   std::vector<std::uint32_t> attempts_;
   std::vector<bool> may_lack_;             // Positions that a script has skipped on purpose.

@@ -14,6 +14,9 @@ namespace paceline::lockstep {
 namespace {
 
 constexpr double kMinStepsLeft = 200;
+// Longest exchange of a run's first step. Two of them fit the guarantee of a short run, and the run
+// then knows the time of a step.
+constexpr double kMaxFirstExchange = 1.5;  // seconds
 
 // Estimates the remaining steps. If the script does not name its last step, this assumes that a run
 // that has lasted long will go on for as long again.
@@ -62,6 +65,8 @@ void Scheduler::take(WorkerId, const protocol::Finding& finding) {
   audits_.take(finding);
   run_.findings.take(finding);
   if (finding.effect == protocol::Finding::Effect::NoMerges) planner_input_.suits_merges = false;
+  if (finding.kind == kComputesInBFloat16) planner_input_.computes_in_bfloat16 = true;
+  if (finding.kind == kHasWideWeights) planner_input_.has_bfloat16_weights = false;
   run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.global_batch));
   if (run_.progress.rule() != before) apply_rule();
 }
@@ -284,6 +289,9 @@ void Scheduler::assign(std::uint64_t until) {
     audit = audits_.whole_step(run_.roster.main());
   rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
                  audit);
+  if (plan_.encoding.compression == Compression::BFloat16 &&
+      plan_.encoding != planner_input_.lossless())
+    run_.findings.note_rounded_gradient();
   if (!audit || audit->shares.size() > 1) audits_.note_shared(step, rounds_.next_step());
   if (audit && !merges(plan_.mode)) rounds_.drain();
 }
@@ -298,6 +306,7 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   planner_input_.audit_gap = audits_.gap();
   planner_input_.may_share = gain_check_.allows_sharing(run_.out.now());
   planner_input_.timed = gain_check_.timed();
+  planner_input_.suits_servers = run_.findings.suits_servers();
   const bool takes_over = run_.options.takes_over && !run_.findings.must_wait();
   planner_input_.machines = rounds_.all_reduce().machines();
   planner_input_.backends = rounds_.all_reduce().backends();
@@ -350,11 +359,24 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
   // Before a new phase or coordinator, the links have carried gradients already.
   if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
   if (worker.link.is_long()) return false;  // Its messages alone would delay the first steps.
-  double exchange = static_cast<double>(all.size() - 1) *
-                    worker.link.seconds(planner_input_.bytes(planner_input_.lossless()));
+  const Encoding encoding = planner_input_.lossless();
+  double exchange = std::min(
+      exchange_seconds(planner_input_, all, encoding),
+      static_cast<double>(all.size() - 1) * worker.link.seconds(planner_input_.bytes(encoding)));
   if (!planner_input_.backend(all).empty())
     exchange = std::min(exchange, planner_input_.corrections.gradient_seconds(planner_input_, all));
-  return exchange < kGraceSeconds;
+  return exchange < kMaxFirstExchange;
+}
+
+// An audit keeps its workers. But a first one with long exchanges goes on only as long as the
+// planner expects a gain from them.
+bool Scheduler::audit_keeps_plan(std::span<const Candidate> candidates, std::uint64_t step) const {
+  if (!audits_.keeps_plan(step) || !is_plan_present(candidates)) return false;
+  if (audits_.has_shared() || !planner_input_.backend(plan_).empty()) return true;
+  const Candidates workers = Estimator(planner_input_, candidates).members(plan_);
+  if (exchange_seconds(planner_input_, workers, plan_.encoding) < kGraceSeconds) return true;
+  const std::optional<Plan> best = run_.options.choose(planner_input_, workers, {});
+  return !best || best->shares.size() > 1;
 }
 
 bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
@@ -377,7 +399,7 @@ std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
 
 std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
                                          std::uint64_t step) {
-  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
+  if (audit_keeps_plan(candidates, step)) return plan_;
   planner_input_.late = stragglers_.late();
   // A plan that has only served the first audit has shared no step, so its speed is unknown. The
   // planner usually prefers the current plan. It gets an empty one here, and chooses freely.
@@ -431,6 +453,8 @@ Plan Scheduler::adapt(Plan plan, Activity activity) const {
   replication_.joiners.leave_room(plan);
   if (activity == Activity::Audit) {
     plan.mode = protocol::Mode::Synchronous;
+    // One worker still makes each step whole, and may go on alone.
+    if (!audits_.has_shared()) plan.encoding = planner_input_.lossless();
   } else if (activity == Activity::FeedJournal) {
     plan.mode = protocol::Mode::Synchronous;
     plan.steps = 1;

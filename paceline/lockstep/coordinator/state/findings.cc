@@ -55,6 +55,13 @@ void Findings::note_lost_change() {
        "a worker was lost or late, so the model lacks the change that it had not sent yet"});
 }
 
+void Findings::note_rounded_gradient() {
+  metrics_.add_difference(
+      {"bfloat16",
+       "the script computes in bfloat16, so its gradients have travelled between "
+       "the hosts in that type. With --exact, they keep all bits"});
+}
+
 void Findings::judge(const protocol::Position& position) {
   if (position.is_exact) {
     metrics_.drop_differences([](const core::Difference& reason) {

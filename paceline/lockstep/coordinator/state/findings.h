@@ -12,6 +12,9 @@ namespace paceline::lockstep {
 
 // The Difference::kind of a run that has lost a worker's local steps.
 inline constexpr const char* kLostChange = "lost_change";
+// The kinds of two notes without text, in which a script tells the types of its gradients.
+inline constexpr const char* kComputesInBFloat16 = "computes_in_bfloat16";
+inline constexpr const char* kHasWideWeights = "has_wide_weights";  // Not all have bfloat16.
 
 // Keeps what the workers have found out about their script, and records the facts for the verdict.
 // Each worker reports the same findings, so the user would otherwise see each warning many times.
@@ -32,6 +35,7 @@ class Findings {
   bool suits_servers() const { return suits_servers_; }
   void note_merge();
   void note_lost_change();
+  void note_rounded_gradient();
   void judge(const protocol::Position& position);  // The run has this replica now.
   void begin_phase();
 

@@ -14,7 +14,7 @@ PlannerInput planner_input_of(const Options& options, const protocol::Enroll& sc
       .batch = batching_of(script, rule),
       .float32_bytes = static_cast<double>(layout.size() * sizeof(float)),
       .lossless_bytes = static_cast<double>((layout.lossless() - layout.header()) * sizeof(float)),
-      .bf16_share = script.bf16_share,
+      .has_bfloat16_weights = script.bf16_share == 1,
       .first_share = first_size / static_cast<double>(layout.size()),
       .buckets = static_cast<double>(layout.buckets()),
       .epoch_steps = script.epoch_steps,

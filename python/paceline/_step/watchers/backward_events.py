@@ -11,6 +11,7 @@ from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.backward_writes import BackwardWrites
+from paceline._step.watchers.bfloat16 import BFloat16Watch
 from paceline._step.watchers.watcher import Listeners, Watcher
 
 
@@ -22,11 +23,14 @@ class BackwardEvents(Watcher):
         setup: Setup,
         gradients: GradientAverager,
         writes: BackwardWrites,
+        bfloat16: BFloat16Watch,
         listeners: Listeners,
     ) -> None:
         self._setup, self._gradients, self._writes, self._listeners = setup, gradients, writes, listeners
+        self._bfloat16, self._is_audited = bfloat16, False
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
+        self._is_audited = step.window.task is not None
         backward.observe(self._around)
 
     def end_iteration(self, step: Step) -> None:
@@ -40,6 +44,7 @@ class BackwardEvents(Watcher):
         setup, roots = self._setup, call.roots
         if setup.order and not setup.logs_whole_loss:
             self._gradients.announce_loss(call.loss)
+        self._bfloat16.check(roots, self._is_audited)
         marks = self._writes.begin_backward()
         for watcher in self._listeners["before_backward"] if setup.division.batch_size else ():
             watcher.before_backward(roots)
