@@ -120,7 +120,8 @@ Result<std::shared_ptr<const core::Checkpoint>> find_initial_model(RunProcess& p
 auto milestones(const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
   const std::size_t reasons =
-      stats.lockstep ? stats.lockstep->differences.size() + stats.lockstep->unchecked.size() : 0;
+      stats.lockstep ? stats.lockstep->differences.size() + stats.lockstep->unchecked.size()
+                     : stats.pushes.differences.size() + stats.pushes.unchecked.size();
   return std::tuple(stats.phase, stats.training, stats.model.saved, stats.checkpoints.written,
                     stats.workers.size(), stats.alerts.size(), stats.failures.size(), reasons,
                     std::ranges::count_if(stats.workers, has_trained),
