@@ -10,7 +10,7 @@ namespace paceline::lockstep {
 namespace {
 
 // Lowest ratio of an exchange's real time to the time that its links suggest. It is also the first
-// guess for a collective. A probe passes two gateways, so it says little about NCCL or Gloo, and an
+// guess for a collective. A probe is encrypted, so it says little about NCCL or Gloo, and an
 // optimistic guess lets the run try them.
 constexpr double kMinCorrection = 0.1;
 
