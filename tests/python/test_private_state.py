@@ -8,6 +8,7 @@ import pytest
 import torch
 from fake_run import FakeRun, SparseBackend, sparse_session
 from paceline._adapters.loops import LoaderLoop
+from paceline._base.loop_kind import LoopKind
 from paceline._engines.policy import PolicyBackend
 from paceline._state import instances
 from paceline._state.averages import Averages
@@ -116,7 +117,7 @@ def test_a_scheduler_is_found_without_the_constructor_of_its_base(make):
 
 def test_the_servers_refuse_an_unknown_wrapper():
     wrapper = Wrapper(SGD((model := nn.Linear(1, 1)).parameters()))
-    enrollment = SimpleNamespace(is_decoded=False, auditing=SimpleNamespace(may_count=False))
+    enrollment = SimpleNamespace(is_decoded=False, loop=LoopKind.DECLARED)
     replica = Replica(FlatModel([model]), [wrapper.optimizer], [], [], None, Progress())
     with pytest.raises(paceline.InvalidArgument, match="Wrapper"):
         PolicyBackend(SimpleNamespace(code=""), enrollment, replica)

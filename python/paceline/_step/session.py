@@ -528,7 +528,7 @@ class Session:
 
     def _catch_up(self, step: Step | None) -> Window | None:
         """Returns a dummy window to run before the step, or before the loop ends, if its variables lag behind."""
-        kind = self.variables.window_before(step and step.window)
+        kind = self.variables.window_before(step.window if step else None)
         if kind is None:
             return None
         if step:
