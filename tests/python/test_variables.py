@@ -18,7 +18,8 @@ from paceline._base.environment import Settings
 from paceline._base.loop_kind import LoopKind
 from paceline._state import state as states
 from paceline._state import variable_copies, variables
-from paceline._state.variable_copies import Copier, Copy, Place, Position
+from paceline._state.variable_copies import Copy, Place, Position, copy_of
+from paceline._step.session import Session
 from paceline.errors import InvalidArgument
 from test_loop_counters import each_thread_is_a_process  # noqa: F401
 
@@ -129,17 +130,17 @@ def random_value(draw, depth=0):
 @pytest.mark.parametrize("seed", range(20))
 def test_each_accepted_value_reaches_another_worker_unchanged(seed):
     value = random_value(random.Random(seed))
-    sent = Copy(Position(0, 1, 2), Place.AT_BATCH, Copier()([vars(paceline.state(value=value))]))
+    sent = Copy(Position(0, 1, 2), Place.AT_BATCH, copy_of([vars(paceline.state(value=value))]))
     received = Copy.from_state_dict(states.load(states.unpack(states.pack(sent.state_dict()))))
     plain = repr([{"value": value}]).replace(repr(numpy.float64(0.25)), "0.25")
     assert repr(received.read()) == plain and (received.position, received.place) == ((0, 1, 2), Place.AT_BATCH)
 
 
 def test_a_copy_does_not_follow_a_later_change_of_a_tensor():
-    copier, values = Copier(), [{"total": torch.zeros(2)}]
-    first = copier(values)
-    values[0]["total"] += 1
-    second = copier(values)
+    values = [{"total": torch.zeros(2)}]
+    first = copy_of(values)
+    values[0]["total"].data.add_(1)  # PyTorch counts no such write.
+    second = copy_of(values)
     second()[0]["total"] += 5
     assert [read()[0]["total"].tolist() for read in (first, second)] == [[0, 0], [1, 1]]
 
@@ -147,8 +148,11 @@ def test_a_copy_does_not_follow_a_later_change_of_a_tensor():
 def test_restored_values_keep_the_classes_of_the_script():
     state = paceline.state(curves=collections.defaultdict(lambda: [0]))
     state.curves["loss"].append(1)
-    variables.assign(state, Copier()([vars(state)])()[0])
+    variables.assign(state, copy_of([vars(state)])()[0])
     assert (state.curves["loss"], state.curves["new"]) == ([0, 1], [0])
+    resumed = paceline.state(curves=collections.defaultdict(lambda: collections.defaultdict(list)))
+    variables.assign(resumed, {"curves": {"train": {"loss": [1]}}})
+    assert (resumed.curves["train"]["loss"], resumed.curves["train"]["new"]) == ([1], [])
 
 
 @pytest.mark.parametrize(
@@ -172,7 +176,7 @@ def test_another_value_is_refused_at_once_by_its_name(value, name):
 
 def test_a_list_is_refused_once_it_holds_another_value_or_is_too_large(monkeypatch):
     def send(value):
-        return Copy(Position(0, 0, 0), Place.AT_BATCH, Copier()([{"history": [value]}])).state_dict()
+        return Copy(Position(0, 0, 0), Place.AT_BATCH, copy_of([{"history": [value]}])).state_dict()
 
     for value in (lambda: 0, b""):
         with pytest.raises(InvalidArgument, match=r"history\[0\]"):

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import torch
 
-from paceline import _compat
 from paceline._state import state, variables
 from paceline.errors import InvalidArgument
 
@@ -90,45 +89,31 @@ def _text(value: object) -> bytes:
     return file.getvalue()
 
 
-class Copier:
-    """Copies values in each step. `pickle` walks a long history in C, and a tensor is cloned only after a change.
+def copy_of(values: Values) -> Callable[[], Values]:
+    """Copies the values. `pickle` walks a long history in C, and these pickles never leave the process.
 
-    These pickles never leave the process.
+    Each tensor is cloned, because nothing shows a write through `.data` or NumPy.
     """
+    tensors: list[torch.Tensor] = []
 
-    def __init__(self) -> None:
-        self._clones: dict[int, tuple[torch.Tensor, int, torch.Tensor]] = {}  # Each tensor, its writes and its clone.
+    def reduce(value: object) -> Any:
+        if isinstance(value, torch.Tensor):
+            tensors.append(value.detach().clone())
+            return _stored_tensor, (len(tensors) - 1,)
+        if isinstance(value, collections.defaultdict):  # Its factory may be a lambda. `refill` keeps the script's.
+            return dict, (), None, None, iter(value.items())
+        return NotImplemented
 
-    def __call__(self, values: Values) -> Callable[[], Values]:
-        earlier, self._clones = self._clones, {}
-        tensors: list[torch.Tensor] = []
-
-        def reduce(value: object) -> Any:
-            if isinstance(value, torch.Tensor):
-                tensors.append(self._clone(value, earlier))
-                return _stored_tensor, (len(tensors) - 1,)
-            if isinstance(value, collections.defaultdict):  # Its factory may be a lambda. `refill` keeps the script's.
-                return dict, (), None, None, iter(value.items())
-            return NotImplemented
-
-        file = io.BytesIO()
-        pickler = _Pickler(file)
-        pickler.reduce = reduce
-        try:
-            pickler.dump(values)
-        except Exception:  # An object's own methods can raise anything.
-            for name, value in (item for group in values for item in group.items()):
-                variables.check(name, value)
-            raise
-        return lambda: _Unpickler(file.getvalue(), tensors).load()
-
-    def _clone(self, tensor: torch.Tensor, earlier: dict[int, tuple[torch.Tensor, int, torch.Tensor]]) -> torch.Tensor:
-        if tensor.is_inference():  # It counts no writes.
-            return tensor.clone()
-        writes, known = _compat.count_writes([tensor]), earlier.get(id(tensor))
-        clone = known[2] if known and known[1] == writes else tensor.detach().clone()
-        self._clones[id(tensor)] = tensor, writes, clone
-        return clone
+    file = io.BytesIO()
+    pickler = _Pickler(file)
+    pickler.reduce = reduce
+    try:
+        pickler.dump(values)
+    except Exception:  # An object's own methods can raise anything.
+        for name, value in (item for group in values for item in group.items()):
+            variables.check(name, value)
+        raise
+    return lambda: _Unpickler(file.getvalue(), tensors).load()
 
 
 def _stored_tensor(_number: int) -> None:

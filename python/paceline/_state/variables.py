@@ -52,7 +52,8 @@ def check(name: str, value: object, depth: int = 0) -> None:
 def refill(own: object, new: Any) -> Any:
     """Returns the new value. It reuses the script's container, because the script may have another name for it."""
     if isinstance(own, dict) and isinstance(new, dict):
-        items = {key: refill(own.get(key), child) for key, child in new.items()}
+        find = own.__getitem__ if getattr(own, "default_factory", None) else own.get
+        items = {key: refill(find(key), child) for key, child in new.items()}
         own.clear()
         for key, child in items.items():  # `Counter.update` would add.
             own[key] = child

@@ -18,7 +18,7 @@ from paceline._base.backend import Backend, Effect, traits_of
 from paceline._data.division import Iteration
 from paceline._state import variables
 from paceline._state.replica import Replica
-from paceline._state.variable_copies import Copier, Copy, Place, Position, Values, differing
+from paceline._state.variable_copies import Copy, Place, Position, Values, copy_of, differing
 from paceline._state.variables import State
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
@@ -77,7 +77,7 @@ class VariableKeeper(Watcher):
     def __init__(self, session: _Session) -> None:
         self._session = session
         self._states: list[State] = []
-        self._copier, self._copies = Copier(), MainCopies()
+        self._copies = MainCopies()
         self._saved: Copy | None = None  # The values before the open window.
         self._assigned: Values = []  # The objects that the variables named then.
         self._step: Step | None = None  # The window whose iterations the script runs.
@@ -159,7 +159,7 @@ class VariableKeeper(Watcher):
         if main.position >= own.position._replace(step=own.position.step - 1):
             return main
         values = [group | changed for group, changed in zip(own.read(), changes + [{}] * len(self._states))]
-        return Copy(own.position, own.place, self._copier(values))
+        return Copy(own.position, own.place, copy_of(values))
 
     def _run_step(self) -> int:
         return self._session.cursor.progress.step
@@ -259,7 +259,7 @@ class VariableKeeper(Watcher):
             self._load(self._before_sub_batch())
         if step is not self._step:
             self._enter(step)
-        self._before_sub_batch = self._copier(self._values()) if one.ends_batch is False else None
+        self._before_sub_batch = copy_of(self._values()) if one.ends_batch is False else None
 
     def _enter(self, step: Step) -> None:
         assert self._saved
@@ -367,7 +367,7 @@ class VariableKeeper(Watcher):
         training, cursor = session.setup.phase.training, session.cursor
         first = saved.position.step if saved and saved.position.training == training else cursor.progress.step
         self._assigned = self._values()
-        self._saved = Copy(Position(training, first + steps, cursor.epoch), place, self._copier(self._assigned))
+        self._saved = Copy(Position(training, first + steps, cursor.epoch), place, copy_of(self._assigned))
         if not self._leads:
             self._receive()
             self._copies.add_own(self._saved)
