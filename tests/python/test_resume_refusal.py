@@ -1,6 +1,7 @@
 """`--resume` cannot restore a loop's variables, so a loop that may depend on them is refused."""
 
 import contextlib
+import dataclasses
 
 import pytest
 import torch
@@ -45,6 +46,16 @@ def test_each_kind_of_loop_is_refused_with_advice_that_fits_it(begin, policy, ca
         script.current().next_window()
     assert refusal.value.fix.startswith("keep them in `state = paceline.state(")
     assert declaration in refusal.value.fix and "--accept-difference counter" in refusal.value.fix
+
+
+def test_variables_that_the_checkpoint_lacks_are_refused_unless_the_user_accepts_them(begin, monkeypatch):
+    monkeypatch.setattr(resume, "saved_loop", lambda _: resume.SavedLoop(steps=500))
+    script.prepare(*begin(run_is_resumed=True))
+    script.state(step=0)
+    with pytest.raises(InvalidArgument, match="the checkpoint of step 500 has no values for paceline.state"):
+        script.current().next_window()
+    accepted = Settings(run_is_resumed=True, accept_difference="counter")
+    resume.check_variables(dataclasses.replace(script.current().setup, settings=accepted))
 
 
 @pytest.mark.parametrize(
