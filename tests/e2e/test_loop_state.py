@@ -156,3 +156,10 @@ def test_a_resume_that_would_replay_an_epoch_is_refused_and_a_longer_one_repeats
     assert refused.returncode != 0 and "paceline.epochs(N)" in refused.stderr, refused.stderr
     done = run(tmp_path, ["--resume", "latest"], LOOP="loader", STEPS="16")
     check_like_plain_python(tmp_path, done, LOOP="loader", STEPS="16")
+
+
+@pytest.mark.parametrize("limit", [6, pytest.param(8, marks=pytest.mark.full)])
+def test_a_resume_after_max_steps_counts_the_end_of_that_epoch_once(tmp_path, limit):
+    assert run(tmp_path, ["-np", 1, *ENGINES["bsp"], "--max-steps", limit], LOOP="loader", STEPS="16").returncode == 0
+    done = run(tmp_path, ["--resume", "latest", "--max-steps", 100], LOOP="loader", STEPS="16")
+    check_like_plain_python(tmp_path, done, LOOP="loader", STEPS="16")

@@ -128,6 +128,11 @@ class Cursor:
         return self.is_at_max_steps and (self.epoch > self.progress.epoch or self.progress.step < self._data_end())
 
     @property
+    def resumes_in_loop(self) -> bool:
+        """Whether a resume from here would train the rest of this epoch, and run the code after its loop again."""
+        return self.setup.order is not None and self.progress.step < self._data_end()
+
+    @property
     def is_at_sync_step(self) -> bool:
         """Whether the framework has yet to validate or save the present replica."""
         return self.backend.replicates and self.setup.sync_step() == self.progress.step

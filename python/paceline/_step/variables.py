@@ -186,7 +186,10 @@ class VariableKeeper(Watcher):
 
     def begin_loop(self) -> None:
         """The script asks for its first window, or for the first one of an epoch."""
-        if self._states and not self._is_ahead and not self._session.cursor.is_behind:
+        cursor = self._session.cursor
+        if self._saved and cursor.is_at_max_steps and cursor.resumes_in_loop:
+            return
+        if self._states and not self._is_ahead and not cursor.is_behind:
             is_outside = self._is_between_epochs or not self._session.setup.order
             self._save(Place.OUTSIDE_LOOP if is_outside else Place.AT_BATCH, 0)
 
@@ -356,7 +359,8 @@ class VariableKeeper(Watcher):
             self._is_ahead = self._is_in_finished_epoch()
 
     def end_training(self, left: Step | None = None) -> None:
-        if self._states and not self._is_ahead and self._session.cursor.progress.step:
+        cursor = self._session.cursor
+        if self._states and not self._is_ahead and cursor.progress.step and not cursor.resumes_in_loop:
             self._save(Place.OUTSIDE_LOOP, 0)
 
     def _save(self, place: Place, steps: int) -> None:
