@@ -13,6 +13,7 @@ import pytest
 import torch
 from fake_run import FakeRun, sparse_session
 from paceline import script as api
+from paceline._adapters import loops
 from paceline._base.backend import Effect
 from paceline._base.environment import Settings
 from paceline._base.loop_kind import LoopKind
@@ -116,6 +117,15 @@ def test_a_script_that_has_missed_a_step_runs_its_body_for_it():
 def test_a_longer_gap_is_named():
     session = sparse_session([step for step in range(STEPS) if step not in (5, 6)])
     assert Script()(session)["step"] == STEPS and (Effect.UNCHECKED, "variables") in session.backend.findings
+
+
+@pytest.mark.parametrize("place, first", [(Place.OUTSIDE_LOOP, 2), (Place.AT_BATCH, 1)])
+def test_a_replica_from_the_next_epochs_start_ends_an_epoch_unless_the_values_lack_its_end(place, first):
+    session = Session(Settings())
+    session.variables.load_state_dict(Copy(Position(0, 8, 1), place, lambda: [{"step": 8}]).state_dict())
+    session.variables.register({"step": 0})
+    session.phase, session.progress.epoch, session.cursor.epoch, session.cursor.run_epoch = object(), 2, 1, 1
+    assert loops._skip_finished_epochs(session, 0, lambda epoch: setattr(session.cursor, "epoch", epoch)) == first
 
 
 def random_value(draw, depth=0):

@@ -20,7 +20,7 @@ from paceline._adapters.position import LoaderPosition
 from paceline._adapters.same_inputs import SameInputsWatch
 from paceline._adapters.stand_in import StandInWatch
 from paceline._agreement.batching import ask_run
-from paceline._base import advice
+from paceline._base import advice, saved_epochs
 from paceline._base.backend import Effect
 from paceline._base.loop_kind import LoopKind
 from paceline._base.process import logger, warn_once
@@ -86,6 +86,16 @@ class _UntrainedLoopWatch:
         return is_early or self._batches == self._session.setup.epoch_batches
 
 
+def _has_peeked_at_finished_epoch(session: Session, first: int) -> bool:
+    """A replica from the next epoch's start may arrive there. The script stays only for code that nobody has run."""
+    epoch, settings = session.cursor.epoch, session.settings
+    if settings.policy or not session.has_joined or not first <= epoch < session.progress.epoch:
+        return False
+    if session.variables.is_used:
+        return not session.variables.lacks_end_of(epoch)
+    return not (settings.is_main_now and saved_epochs.loop_end(settings, epoch, is_newest=True))
+
+
 def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int], None]) -> int:
     """Returns the first epoch from `epoch` on that the run has not left. `peek_at` begins an epoch."""
     if (
@@ -94,13 +104,13 @@ def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int],
         and not session.settings.policy
     ):
         peek_at(session.progress.epoch)  # The replica is from the next epoch's start.
-    while session.cursor.is_behind and not session.cursor.is_done:
+    while (session.cursor.is_behind or _has_peeked_at_finished_epoch(session, epoch)) and not session.cursor.is_done:
         if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
             # The script leaves out the epoch that the session has looked at too, and no replica brings its schedulers.
             session.leave_epoch()
             for schedule in session.replica.schedules:
                 schedule.skip_epochs(1)
-        peek_at(session.cursor.run_epoch)
+        peek_at(session.cursor.run_epoch if session.cursor.is_behind else session.progress.epoch)
     return max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
 
 

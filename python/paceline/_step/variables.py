@@ -180,6 +180,11 @@ class VariableKeeper(Watcher):
         finally:
             self._is_between_epochs = False
 
+    def lacks_end_of(self, epoch: int) -> bool:
+        """Says whether the values are from before the code that follows this epoch's batches."""
+        saved = self._saved
+        return saved is not None and saved.place is not Place.OUTSIDE_LOOP and saved.position.epoch <= epoch
+
     def note_steps(self, steps: int) -> None:
         """The script has asked for the run's step, and has got this machine's best knowledge."""
         self._early_steps = steps
