@@ -519,6 +519,8 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
                 )
             epoch = loop.enter(epoch)
         if epoch < end:
+            for watcher in current().process_watchers if in_run() else ():
+                watcher.enter_epoch()
             yield epoch
         if in_run() and (current().cursor.is_at_max_steps or current().cursor.has_followed_stop):
             return

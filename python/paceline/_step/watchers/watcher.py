@@ -14,6 +14,9 @@ from paceline._step.step import Step
 class Watcher:
     """Gets the events of a `Session`, in the order of these methods. A subclass overrides those that it needs."""
 
+    def enter_epoch(self) -> None:
+        """`paceline.epochs()` yields an epoch that the run has not left. Only `process_watchers` get the event."""
+
     def begin_window(self, step: Step) -> None:
         """A window begins, or goes on after a pause."""
 
