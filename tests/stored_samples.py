@@ -74,7 +74,7 @@ KINDS = [
     _script("lockstep", "lockstep.py", _SHARED),
     _script("policy", "policy.py", "--sync bsp"),
     _script("stream", "stream.py", _SHARED),
-    _script("merge", "lockstep.py", f"{_SHARED} --merge"),
+    _script("merge", "lockstep.py", "--merge"),
     _script("variables", "variables.py", _SHARED),
     _script("trainer", "with_trainer.py", _SHARED),
     _script("lightning", "with_lightning.py", _SHARED),
