@@ -8,11 +8,13 @@ import safetensors
 from stored_samples import last_manifest
 
 # PyTorch, a framework or the script chooses the keys below these, so they may differ in one format.
+# The verdict's reasons depend on how far a run has come.
 # Only a complete run has an `ending`, with the keys of `decisions/entries`.
 _FOREIGN = re.compile(
     r"state/(groups|step_groups|optimizers|attributes|scalers|tensors|schedules/\*/state|order/states"
     r"|settings/facts/\w+|settings/optimizers/\*/(groups|attributes)|averages/states/\*/\w+"
     r"|order/epochs/\*/(states|attributes)|framework/states/[^/]+|decisions/ending)"
+    r"|manifest/run/start/(differences|unchecked)"
 )
 
 

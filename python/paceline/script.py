@@ -508,7 +508,7 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
         steps = checked_count("the steps of paceline.epochs()", steps, min_value=1)
     if in_run():
         current().recorder.expect_epochs(end)
-        current().loss_report.epoch_offset = 0 if epoch else 1
+        current().loss_report.count_epochs_from(epoch)
     while epoch < end:
         if loop := _script.loop:
             if isinstance(loop, OwnDataLoop):

@@ -166,7 +166,7 @@ def test_a_resume_after_max_steps_counts_the_end_of_that_epoch_once(tmp_path, li
 
 
 def test_a_resume_at_the_end_of_an_epoch_logs_each_later_epoch(tmp_path):
-    assert run(tmp_path, ["-np", 1, "--max-steps", 8], LOOP="loader", STEPS="16").returncode == 0
+    assert run(tmp_path, ["-np", 1, "--sync", "bsp", "--max-steps", 8], LOOP="loader", STEPS="16").returncode == 0
     done = run(tmp_path, ["--resume", "latest", "--max-steps", 16], LOOP="loader", STEPS="16")
     check_like_plain_python(tmp_path, done, LOOP="loader", STEPS="16")
     assert (tmp_path / "epochs-0").read_text().split()[-2:] == ["2", "3"]

@@ -57,7 +57,7 @@ class LossReport(Watcher):
         self.is_shared = False  # Whether other workers train too, or are about to.
         self._session = session
         self._loss = StepLoss()
-        self.epoch_offset = 1  # Messages count epochs from 1, unless the script's own numbers begin above 0.
+        self._epoch_offset = 1
         self._ended: tuple[int, int] | None = None  # The last training and epoch that have got a line.
         self._pending_line = ""  # The newest line, if it has come too soon after the one before.
         self._lines = 0
@@ -73,6 +73,10 @@ class LossReport(Watcher):
         if loss.epoch != session.cursor.epoch or not loss.is_known or not loss.samples > 0:
             return None
         return loss.total / loss.samples * max(1, session.progress.period)
+
+    def count_epochs_from(self, first: int) -> None:
+        """Messages count epochs from 1, unless the script's own numbers begin above 0."""
+        self._epoch_offset = 0 if first else 1
 
     def covers_all(self) -> bool:
         loss, progress = self._session.replica.epoch_loss, self._session.progress
@@ -135,7 +139,7 @@ class LossReport(Watcher):
             else ""
         )
         self._ended = position
-        self._pending_line = f"training loss of {part}epoch {loss.epoch + self.epoch_offset}: {mean:.4g} ({scope})"
+        self._pending_line = f"training loss of {part}epoch {loss.epoch + self._epoch_offset}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
             self._pending_line += self.own_sums.describe(session.setup, session.cursor.epoch)
             self._print()
