@@ -139,16 +139,14 @@ Encoding PlannerInput::gradient_encoding(std::span<const Candidate> workers) con
   return rounds ? Encoding{Compression::BFloat16} : lossless();
 }
 
-// Without aggregators all bytes pass the coordinator's link, up and down at the same time. Those of
-// its own host's workers do not.
+// Without aggregators all bytes pass the coordinator's link, up and down at the same time.
 double exchange_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                         Encoding encoding) {
   if (const auto found = spread(input, workers, encoding)) return found->seconds;
-  const bool has_network = std::ranges::any_of(workers, &Candidate::is_remote);
   Link all{0, 0};
   for (const Candidate& worker : workers) {
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
-    if (worker.is_remote || !has_network) all.seconds_per_byte += worker.link.seconds_per_byte;
+    all.seconds_per_byte += worker.link.seconds_per_byte;
   }
   return all.seconds(input.bytes(encoding) * (1 + 1 / input.buckets));
 }

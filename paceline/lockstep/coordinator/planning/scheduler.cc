@@ -14,9 +14,6 @@ namespace paceline::lockstep {
 namespace {
 
 constexpr double kMinStepsLeft = 200;
-// Longest exchange of a run's first step. Two of them fit the guarantee of a short run, and the run
-// then knows the time of a step.
-constexpr double kMaxFirstExchange = 1.5;  // seconds
 
 // Estimates the remaining steps. If the script does not name its last step, this assumes that a run
 // that has lasted long will go on for as long again.
@@ -359,24 +356,11 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
   // Before a new phase or coordinator, the links have carried gradients already.
   if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
   if (worker.link.is_long()) return false;  // Its messages alone would delay the first steps.
-  const Encoding encoding = planner_input_.lossless();
-  double exchange = std::min(
-      exchange_seconds(planner_input_, all, encoding),
-      static_cast<double>(all.size() - 1) * worker.link.seconds(planner_input_.bytes(encoding)));
+  double exchange = static_cast<double>(all.size() - 1) *
+                    worker.link.seconds(planner_input_.bytes(planner_input_.lossless()));
   if (!planner_input_.backend(all).empty())
     exchange = std::min(exchange, planner_input_.corrections.gradient_seconds(planner_input_, all));
-  return exchange < kMaxFirstExchange;
-}
-
-// An audit keeps its workers. But a first one with long exchanges goes on only as long as the
-// planner expects a gain from them.
-bool Scheduler::audit_keeps_plan(std::span<const Candidate> candidates, std::uint64_t step) const {
-  if (!audits_.keeps_plan(step) || !is_plan_present(candidates)) return false;
-  if (audits_.has_shared() || !planner_input_.backend(plan_).empty()) return true;
-  const Candidates workers = Estimator(planner_input_, candidates).members(plan_);
-  if (exchange_seconds(planner_input_, workers, plan_.encoding) < kGraceSeconds) return true;
-  const std::optional<Plan> best = run_.options.choose(planner_input_, workers, {});
-  return !best || best->shares.size() > 1;
+  return exchange < kGraceSeconds;
 }
 
 bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
@@ -399,7 +383,7 @@ std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
 
 std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
                                          std::uint64_t step) {
-  if (audit_keeps_plan(candidates, step)) return plan_;
+  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
   planner_input_.late = stragglers_.late();
   // A plan that has only served the first audit has shared no step, so its speed is unknown. The
   // planner usually prefers the current plan. It gets an empty one here, and chooses freely.

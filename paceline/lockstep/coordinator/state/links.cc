@@ -11,8 +11,7 @@ namespace {
 constexpr double kFirstProbe = 8U << 10U;  // bytes
 constexpr double kMinProbe = 512U << 10U;  // A link may let a short burst pass at once.
 constexpr double kMaxProbe = 8U << 20U;
-constexpr double kLongProbe = 0.2;            // seconds
-constexpr double kMinSecondsPerByte = 1e-12;  // For a probe that has taken no time.
+constexpr double kLongProbe = 0.2;  // seconds
 constexpr double kQueuedSeconds = 0.025;
 constexpr double kAgreement = 1.5;  // Largest ratio of two rates that confirm each other.
 constexpr Duration kMinProbePause = std::chrono::seconds(5);
@@ -116,7 +115,7 @@ bool Links::conclude(WorkerId worker, const Probing& last) {
   const double added = static_cast<double>(last.bytes - last.previous_bytes);
   const double twice = std::max((last.seconds - last.round_trip) / static_cast<double>(last.bytes),
                                 (last.seconds - last.previous_seconds) / added);
-  const Link found{last.round_trip, std::max(twice / 2, kMinSecondsPerByte)};
+  const Link found{last.round_trip, std::max(twice / 2, Link{}.seconds_per_byte)};
   out_.log(core::Level::Info, cat("the link of worker ", worker, " has a round trip of ",
                                   fixed(1e3 * found.round_trip, 1), " ms and carries ",
                                   fixed(8e-6 / found.seconds_per_byte, 2), " Mbit/s"));

@@ -26,23 +26,6 @@ TEST(Links, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
   EXPECT_EQ(last_probe().to, worker_node({3}));
 }
 
-TEST(Links, MeasureALinkOfAHundredGigabits) {
-  constexpr double kRate = 12.5e9;
-  core::Outputs outputs;
-  core::Outbox out;
-  HeapPool pool;
-  Links links(out, pool);
-  out.begin(Time{}, outputs);
-  links.measure({1}, false);
-  while (!links.is_known({1})) {
-    const core::Send probe = all_of<core::Send>(outputs).back();
-    const auto bytes = static_cast<double>(size_of(probe.payload));
-    out.begin(out.now() + from_seconds(1e-4 + 2 * bytes / kRate), outputs);
-    links.take({1}, std::get<protocol::Probe>(probe.message), 500'000'000);
-  }
-  EXPECT_NEAR(links.of({1}).seconds_per_byte * kRate, 1, 0.01);
-}
-
 TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
   // The bytes per second, and the probe in which the worker stalls.
   for (auto [rate, stall] : {std::pair(9e3, 0), {125e3, 0}, {12e6, 0}, {1.3e6, 3}, {12e6, 5}}) {
