@@ -111,6 +111,15 @@ TEST_F(Choice, OnlyGradientsThatLeaveTheHostAreRoundedAndOnlyIfTheUserAllowsIt) 
   EXPECT_EQ(compression(), Compression::Float32);
 }
 
+TEST_F(Choice, RoundingAloneIsNoReasonForATrial) {
+  add(1);
+  add(1, 0, 1000);
+  const double wide = chosen().step_seconds;
+  input.computes_in_bfloat16 = true;
+  EXPECT_EQ(chosen().encoding.compression, Compression::BFloat16);
+  EXPECT_EQ(chosen().step_seconds, wide);
+}
+
 TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {
   add(1);
   add(1, 0, 200);

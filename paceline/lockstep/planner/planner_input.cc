@@ -13,6 +13,7 @@ namespace {
 // guess for a collective. A probe is encrypted, so it says little about NCCL or Gloo, and an
 // optimistic guess lets the run try them.
 constexpr double kMinCorrection = 0.1;
+constexpr std::size_t kMinTimedExchanges = 3;
 
 void remember(std::vector<double>& recent, double ratio) {
   if (recent.size() == 9) recent.erase(recent.begin());
@@ -21,7 +22,7 @@ void remember(std::vector<double>& recent, double ratio) {
 
 double median_or(std::vector<double> recent, double guess) {
   std::ranges::sort(recent);
-  return recent.size() < 3 ? guess : recent[(recent.size() - 1) / 2];
+  return recent.size() < kMinTimedExchanges ? guess : recent[(recent.size() - 1) / 2];
 }
 
 }  // namespace
@@ -76,7 +77,11 @@ double Corrections::gradient_seconds(const PlannerInput& input, std::span<const 
 
 double Corrections::own_link_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                      double backward) const {
-  const double expected = exchange_seconds(input, workers, input.gradient_encoding(workers));
+  // A trial of a large model costs a state transfer, and the processors may limit the exchange. So
+  // rounded gradients count only once the run has timed its exchanges.
+  const bool is_timed = gradients_[1].size() >= kMinTimedExchanges;
+  const double expected = exchange_seconds(
+      input, workers, is_timed ? input.gradient_encoding(workers) : input.lossless());
   // Within one host, the exchange uses the cores that train, so it cannot overlap the backward
   // pass.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
