@@ -11,8 +11,6 @@ from collections.abc import Callable
 from types import CellType
 from typing import Any
 
-from paceline import _copies
-
 Undo = Callable[[], None]
 
 TESTED = {
@@ -68,6 +66,8 @@ class Patch:
         An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as
         its state.
         """
+        from paceline import _copies  # The registry must load before the package does.
+
         self._check(name)
         undo = functools.partial(_copies.set_class, obj, type(obj))
         _copies.set_class(obj, _copies.subclass(obj, name, method))
