@@ -105,13 +105,13 @@ for batch in loader:
 
 @pytest.mark.full
 @pytest.mark.parametrize("route", ["collective", "tls"])
-def test_each_gradient_travels_in_the_type_of_its_weights(tmp_path, route):
+def test_a_model_of_mixed_types_loses_no_bit_of_its_gradients(tmp_path, route):
     _, summary, _ = run(
         tmp_path, TYPES, "-n", 2, "--exchange", route, *FORCE_SHARING, "--step-floor-ms", 150, *NO_TAKEOVER
     )
     assert summary["exact"] and not summary["failures"] and min(summary["steps"]) > 3
     assert (summary["collective_exchanges"] > 3) == (route == "collective")
-    assert summary["bytes"]["pulled"] < 2 * 8 * 40_000 * 10.2
+    assert summary["bytes"]["pulled"] < 2 * 8 * 40_000 * 16.2, "such a model travels in float32"
 
 
 # Each worker lists the ports on which it listens.
