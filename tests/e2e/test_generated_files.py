@@ -46,7 +46,7 @@ for epoch in paceline.epochs(int(sys.argv[1])):
         model(batch).mean().backward()
         optimizer.step()
 while not os.path.exists(f"done-{{sys.argv[1]}}-{workers_but_one}"):
-    time.sleep(0.01)
+    time.sleep(0.01)  # Only the file shows that the last worker is done.
 """
 
 OVERWRITES = [
