@@ -85,8 +85,27 @@ Word checksum_of(const typename Format::Stored* values, Index first, Index count
   return sum([=](Word i) { return Format::narrow(Format::widen(values[i]) * unscaling); });
 }
 
-// Converts and scales tensors into the vector, and takes their digests. The squares are those
-// before the vector's rounding. It needs kShortStrip floats of scratch memory.
+// Rounds value(i) into `flat`, and returns the squares before the rounding. In the usual range they
+// are added in float32. They then also show that no value is a NaN, which is slower to round.
+template <typename Value>
+double round_to_bfloat16(Index count, const Value& value, Half* flat) {
+  const float squares = team_sum(count, [=](Index i) { return value(i) * value(i); });
+  if (squares > 1e-30F && squares < 1e30F) {
+    for_values(count, [=](Index i) {
+      const Word bits = bits_of(value(i));
+      flat[i] = static_cast<Half>((bits + 0x7fffU + ((bits >> 16U) & 1U)) >> 16U);
+    });
+    return static_cast<double>(squares);
+  }
+  for_values(count, [=](Index i) { flat[i] = to_bfloat16(value(i)); });
+  return team_sum(count, [=](Index i) {
+    const auto wide = static_cast<double>(value(i));
+    return wide * wide;
+  });
+}
+
+// Converts and scales tensors into the vector, and takes their digests. A vector in bfloat16 gives
+// no checksums. It needs kShortStrip floats of scratch memory.
 struct Gather {
   const Slice* slices;
   Digest* digests;
@@ -105,28 +124,33 @@ struct Gather {
     Digest digest;
     for (Index at = 0; at < slice.count; at += kShortStrip) {
       const Index count = min(kShortStrip, slice.count - at);
+      const bool rounds = slice.flat_element == Element::BFloat16;
       if (slice.tensor == nullptr) {
-        for_values(count, [=](Index i) { scratch[i] = 0; });
-      } else {
-        const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
-        prefetch_after(values, count);
-        for_values(count, [=](Index i) { scratch[i] = Format::widen(values[i]) * scale; });
-        digest.checksum += checksum_of<Format>(values, slice.first + at, count, unscaling);
-        digest.squares += squares_of(scratch, count);
+        if (rounds) {
+          for_values(count, [=](Index i) { static_cast<Half*>(slice.flat)[at + i] = 0; });
+        } else {
+          for_values(count, [=](Index i) { static_cast<float*>(slice.flat)[at + i] = 0; });
+        }
+        continue;
       }
-      if (slice.flat_element == Element::BFloat16) {
-        Half* const flat = static_cast<Half*>(slice.flat) + at;
-        for_values(count, [=](Index i) { flat[i] = to_bfloat16(scratch[i]); });
-      } else {
-        team_copy(scratch, static_cast<float*>(slice.flat) + at, count, streams);
+      const auto* values = static_cast<typename Format::Stored*>(slice.tensor) + slice.first + at;
+      const auto value = [=](Index i) { return Format::widen(values[i]) * scale; };
+      prefetch_after(values, count);
+      if (rounds) {
+        digest.squares += round_to_bfloat16(count, value, static_cast<Half*>(slice.flat) + at);
+        continue;
       }
+      for_values(count, [=](Index i) { scratch[i] = value(i); });
+      digest.checksum += checksum_of<Format>(values, slice.first + at, count, unscaling);
+      digest.squares += squares_of(scratch, count);
+      team_copy(scratch, static_cast<float*>(slice.flat) + at, count, streams);
     }
     for_tasks(1, [&](Index) { digests[block] = digest; });
   }
 };
 
-// Scales and converts the vector into tensors, and takes the checksums of their new values. It
-// needs kShortStrip floats of scratch memory.
+// Scales and converts the vector into tensors, and takes the checksums of their new values,
+// unless the vector has bfloat16. It needs kShortStrip floats of scratch memory.
 struct Scatter {
   const Slice* slices;
   Digest* digests;
@@ -161,7 +185,8 @@ struct Scatter {
       } else {
         for_values(count, [=](Index i) { values[i] = Format::narrow(scratch[i]); });
       }
-      digest.checksum += checksum_of<Format>(values, slice.first + at, count);
+      if (slice.flat_element == Element::Float32)
+        digest.checksum += checksum_of<Format>(values, slice.first + at, count);
     }
     for_tasks(1, [&](Index) { digests[block] = digest; });
   }

@@ -75,4 +75,28 @@ TEST(Gradient, SixteenBitsRoundAllButTheLosslessFloatsAndAlikeForAllWorkers) {
   }
 }
 
+TEST(Gradient, RoundingAndTheNormAreRightAtAnyScaleAndKeepANaN) {
+  constexpr std::uint32_t kFloats = 700;
+  HeapPool pool;
+  Rng rng(1);
+  for (int exponent = -140; exponent <= 128; exponent += 4) {
+    std::vector<float> vector(kFloats);
+    double squares = 0;
+    for (float& value : vector) {
+      value = std::ldexp(static_cast<float>(rng.below(1U << 24U)) - 0x1p23F, exponent - 24);
+      squares += static_cast<double>(value) * static_cast<double>(value);
+    }
+    const BucketFormat format{0, kFloats, 0, Compression::BFloat16};
+    EXPECT_NEAR(Gradient(vector).pack(format, pool).squares / squares, 1, 1e-6) << exponent;
+
+    vector[rng.below(kFloats)] = kernels::float_of(0x7fffffffU);  // Its carry would give 0.
+    const Gradient::Packed packed = Gradient(vector).pack(format, pool);
+    EXPECT_TRUE(std::isnan(packed.squares));
+    std::vector<float> rounded(kFloats);
+    unpack(format, packed.payload, rounded);
+    for (std::size_t i = 0; i < kFloats; ++i)
+      ASSERT_EQ(kernels::bits_of(rounded[i]) >> 16U, kernels::to_bfloat16(vector[i])) << exponent;
+  }
+}
+
 }  // namespace paceline::lockstep::gradient_test
