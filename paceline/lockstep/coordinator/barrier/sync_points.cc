@@ -58,8 +58,11 @@ SyncPoints::Need SyncPoints::need(const protocol::Position& best, bool is_epoch_
   const Member* const main = run_.roster.find(run_.roster.main());
   if (main == nullptr || !main->is_available()) {
     const Duration absent = run_.out.now() - absent_since_.value_or(run_.out.now());
-    const bool may_return =
-        !run_.liveness.is_gone(run_.roster.main()) && absent < run_.options.timeouts.start;
+    // A lost host may come back before the agents have found a successor. A loop that counts would
+    // then have missed these steps.
+    const bool is_expected =
+        !run_.liveness.is_gone(run_.roster.main()) || job_.script.auditing.may_count;
+    const bool may_return = is_expected && absent < run_.options.timeouts.start;
     if (may_return && (is_reached || run_.options.awaits_restart)) return {Restart};
     return {is_reached ? Skip : Nothing};
   }

@@ -26,4 +26,15 @@ TEST_F(SyncPointsTest, TheMainScriptGetsTheReplicaAndTimeWhereItValidates) {
   EXPECT_EQ(points.note(need_at(7)).value().kind, "main_absent");
 }
 
+TEST_F(SyncPointsTest, ALoopThatMayCountWaitsForTheSuccessorOfALostMainWorker) {
+  using Kind = SyncPoints::Need::Kind;
+  protocol::Enroll script = job.script;
+  script.auditing.may_count = true;
+  const Job counting{script, run};
+  roster.remove(kMain);
+  run.liveness.died({.node = worker_node(kMain), .returns = false});
+  EXPECT_EQ(SyncPoints(run, job).need(best, false).kind, Kind::Nothing);
+  EXPECT_EQ(SyncPoints(run, counting).need(best, false).kind, Kind::Restart);
+}
+
 }  // namespace paceline::lockstep::sync_points_test
