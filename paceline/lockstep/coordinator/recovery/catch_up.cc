@@ -13,6 +13,7 @@ namespace {
 constexpr std::size_t kReplayWindow = 3;  // Maximum number of replayed rounds in flight.
 constexpr double kFixedCopySeconds = 0.01;
 constexpr double kShortPause = 0.03;    // Seconds that are not worth a second barrier.
+constexpr double kCopyMargin = 2;       // A copy is slower while it shares its link and its hosts.
 constexpr double kSlowestReplay = 0.8;  // relative to a step of the run
 // A recovering worker is near if it lags by one step. The allowed lag grows by one for each this
 // many replayed steps. Otherwise a worker that gains slowly would never rejoin.
@@ -115,8 +116,11 @@ std::optional<ReplicaId> Replayer::replay_start(WorkerId worker) const {
 
 bool Replayer::can_recover(WorkerId worker) const {
   if (!is_possible() || run_.roster.at(worker).state == MemberState::NeedsCopy) return false;
-  return replay_start(worker) ||
-         (can_catch_up(worker) && copy_seconds(worker) >= kShortPause + recovery_seconds(worker));
+  if (replay_start(worker)) return true;
+  // The journal must hold the steps that the others make during the copy.
+  const double copy = copy_seconds(worker);
+  return can_catch_up(worker) && copy >= kShortPause + recovery_seconds(worker) &&
+         kCopyMargin * copy < static_cast<double>(journal_.capacity()) * job_.plan.step_seconds;
 }
 
 std::string Replayer::obstacle(WorkerId worker) const {

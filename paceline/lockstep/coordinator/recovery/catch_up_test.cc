@@ -24,4 +24,14 @@ TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
       << "the others follow when it has made these";
 }
 
+TEST_F(CatchUpTest, TheOthersWaitForACopyThatWouldOutlastTheJournal) {
+  job.planner_input.float32_bytes = 500e6;  // A copy takes 1.5 s, and a replayed step 0.5 s.
+  const Replication large{run, job, {run, job.script, std::nullopt}};
+  job.plan.step_seconds = 0.7;
+  EXPECT_TRUE(large.replay.can_recover(kSecond));
+  job.plan.encoding = {Compression::BFloat16};
+  job.plan.step_seconds = 0.4;
+  EXPECT_FALSE(large.replay.can_recover(kSecond));
+}
+
 }  // namespace paceline::lockstep::catch_up_test
