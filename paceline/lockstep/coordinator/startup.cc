@@ -86,7 +86,8 @@ std::optional<core::Stop> Startup::advance(bool has_script, bool is_ending) {
     // A worker can get a part of the first step once it has reported and its link is measured.
     is_over_ = quorum_.is_met(run_.out, [&](WorkerId worker) {
       const Member* const member = run_.roster.find(worker);
-      return member != nullptr && member->is_available() && run_.links.is_known(worker);
+      return member != nullptr && member->is_available() && run_.links.is_known(worker) &&
+             !run_.links.is_probed(worker);
     });
     return quorum_.failure();
   }

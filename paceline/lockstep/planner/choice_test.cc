@@ -111,13 +111,17 @@ TEST_F(Choice, OnlyGradientsThatLeaveTheHostAreRoundedAndOnlyIfTheUserAllowsIt) 
   EXPECT_EQ(compression(), Compression::Float32);
 }
 
-TEST_F(Choice, RoundingAloneIsNoReasonForATrial) {
-  add(1);
-  add(1, 0, 1000);
-  const double wide = chosen().step_seconds;
-  input.computes_in_bfloat16 = true;
-  EXPECT_EQ(chosen().encoding.compression, Compression::BFloat16);
-  EXPECT_EQ(chosen().step_seconds, wide);
+// The whole step takes 1.6 s, and the gradient 1 s on the link.
+TEST_F(Choice, WorkersTryALargeModelIfTheWireAloneAllowsAGain) {
+  add(0.1);
+  add(0.1, 0, 4000);
+  workers[0].link = {};
+  input.float32_bytes = 4 * 124e6;
+  input.first_share = 0.31;
+  input.buckets = 119;
+  EXPECT_NEAR(chosen().step_seconds, 0.8 + 1.01 - 0.53, 0.01);
+  workers[1].overheads[Traffic::Gradients] = 0.8;
+  EXPECT_EQ(chosen().mode, Mode::Alone);
 }
 
 TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {

@@ -8,9 +8,9 @@
 namespace paceline::lockstep {
 namespace {
 
-constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
-// Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
-constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
+constexpr double kFirstGuess = 0.1;           // seconds of a batch, before anybody is measured
+constexpr double kNegligibleExchange = 0.01;  // relative to a step
+constexpr double kFirstMergeOverhead = 2e-9;  // Seconds for each float, until a worker has merged.
 
 // Returns the seconds in which a whole replica comes from another host.
 double fetch_seconds(const Estimator& estimator) {
@@ -59,9 +59,12 @@ Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candi
   // equal. Otherwise a slow worker with a lucky probe would come before a fast one.
   double best = HUGE_VAL;
   for (const Candidate& worker : all) {
-    if (worker.is_remote) best = std::min(best, std::max(worker.link.seconds_per_byte, 1e-12));
+    if (worker.is_remote) best = std::min(best, worker.link.seconds_per_byte);
     if (worker.is_main) alone = std::max(fastest, time_of(worker).of(input.batch.samples));
   }
+  // So are all links that carry a gradient in a small part of a step.
+  best =
+      std::max({best, kNegligibleExchange * fastest / std::max(input.float32_bytes, 1.0), 1e-12});
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
     const double ratio = std::max(1.0, worker.link.seconds_per_byte / best);
     return std::tuple(!worker.is_main, worker.is_remote,
@@ -103,13 +106,11 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
   const auto measured_or = [&](Traffic kind, double guess) {
     return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
   };
-  // Until it is measured, the overhead within one machine or cluster counts as 0. A pessimistic
-  // guess could keep these workers from ever trying synchronous steps.
-  const bool is_near = !worker.is_remote || !input.backends.of({all.front().id, worker.id}).empty();
-  if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);
-  const double encoding =
-      kFirstOverhead[static_cast<int>(traffic)] * input.float32_bytes / sizeof(float);
-  return measured_or(traffic, measured_or(Traffic::Gradients, 0) + encoding);
+  // Until they are measured, the copies of a gradient count as 0. A pessimistic guess would never
+  // be corrected, because the workers would share no step. An optimistic one costs a trial.
+  const double copies = measured_or(Traffic::Gradients, 0);
+  if (traffic == Traffic::Gradients) return copies;
+  return measured_or(traffic, copies + kFirstMergeOverhead * input.float32_bytes / sizeof(float));
 }
 
 double Estimator::gradient_exchange(const Plan& plan) const {

@@ -73,13 +73,15 @@ void GainCheck::forget_losses() {
 }
 
 // The first steps of a run are slow for many reasons. So if the cost model ends the first try, it
-// may also begin the second one at once.
-void GainCheck::stop_sharing(Time now) {
+// may also begin the second one soon.
+void GainCheck::stop_sharing(Time now, double transfer) {
   const bool is_first = std::exchange(is_first_try_, false);
   const double lost = std::exchange(lost_, 0);
   if (!allows_sharing(now)) return;
   if (lost < 0) pause_ = 0;  // Sharing has paid, so a speed or a link has changed.
-  if (lost > 0 && !is_first) shares_from_ = now + from_seconds(pause_ = next_pause(lost));
+  if (lost <= 0) return;
+  if (!is_first) pause_ = next_pause(lost);
+  shares_from_ = now + from_seconds(is_first ? kBackoffFactor * transfer : pause_);
 }
 
 }  // namespace paceline::lockstep

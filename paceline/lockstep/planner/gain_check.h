@@ -40,8 +40,10 @@ class GainCheck {
   bool take_whole_step();
   void begin_together() { is_first_try_ = true; }  // The run shares from its first step on.
   void restart(Time now, double cost);  // Other workers train from now on, which has this cost.
-  void stop_sharing(Time now);  // The planner has chosen one worker, although more are there.
-  void forget_losses();         // A worker has joined, or a link is faster, so a new try may pay.
+  // The planner has chosen one worker, although more are there. Another try needs a state transfer,
+  // which has this cost.
+  void stop_sharing(Time now, double transfer);
+  void forget_losses();  // A worker has joined, or a link is faster, so a new try may pay.
 
   bool allows_sharing(Time now) const { return now >= shares_from_; }
   std::optional<TimedSteps> timed() const { return timed_; }  // Null unless sharing was slower.

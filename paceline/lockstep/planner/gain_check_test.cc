@@ -14,7 +14,7 @@ struct Gain : ::testing::Test {
     for (int step = 0; step < steps; ++step) {
       const bool shared_before = std::exchange(shares, check.allows_sharing(now));
       if (shares != shared_before) check.restart(now, 0);
-      if (shared_before && !shares) check.stop_sharing(now);
+      if (shared_before && !shares) check.stop_sharing(now, 0);
       if (shares && !shared_before) tries.push_back(to_seconds(now));
       const bool is_whole = !shares || check.take_whole_step();
       now += from_seconds(is_whole ? 1 : shared);
@@ -82,10 +82,18 @@ TEST_F(Gain, OnlyASecondLosingTryOfTheCostModelPausesTheSharing) {
   check.begin_together();
   for (const bool is_first : {true, false}) {
     check.record(now, 5, false, alone);
-    check.stop_sharing(now);
+    check.stop_sharing(now, 0);
     EXPECT_EQ(check.allows_sharing(now + std::chrono::seconds(199)), is_first);
   }
   EXPECT_TRUE(check.allows_sharing(now + std::chrono::seconds(200)));
+}
+
+TEST_F(Gain, ASecondTryWaitsUntilItsStateTransferHardlyMatters) {
+  check.begin_together();
+  check.record(now, 5, false, alone);
+  check.stop_sharing(now, 6);
+  EXPECT_FALSE(check.allows_sharing(now + std::chrono::seconds(299)));
+  EXPECT_TRUE(check.allows_sharing(now + std::chrono::seconds(300)));
 }
 
 }  // namespace paceline::lockstep::gain_check_test

@@ -13,7 +13,6 @@ namespace {
 // guess for a collective. A probe is encrypted, so it says little about NCCL or Gloo, and an
 // optimistic guess lets the run try them.
 constexpr double kMinCorrection = 0.1;
-constexpr std::size_t kMinTimedExchanges = 3;
 
 void remember(std::vector<double>& recent, double ratio) {
   if (recent.size() == 9) recent.erase(recent.begin());
@@ -22,7 +21,7 @@ void remember(std::vector<double>& recent, double ratio) {
 
 double median_or(std::vector<double> recent, double guess) {
   std::ranges::sort(recent);
-  return recent.size() < kMinTimedExchanges ? guess : recent[(recent.size() - 1) / 2];
+  return recent.size() < 3 ? guess : recent[(recent.size() - 1) / 2];
 }
 
 }  // namespace
@@ -77,11 +76,7 @@ double Corrections::gradient_seconds(const PlannerInput& input, std::span<const 
 
 double Corrections::own_link_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                      double backward) const {
-  // A trial of a large model costs a state transfer, and the processors may limit the exchange. So
-  // rounded gradients count only once the run has timed its exchanges.
-  const bool is_timed = gradients_[1].size() >= kMinTimedExchanges;
-  const double expected = exchange_seconds(
-      input, workers, is_timed ? input.gradient_encoding(workers) : input.lossless());
+  const double expected = exchange_seconds(input, workers, input.gradient_encoding(workers));
   // Within one host, the exchange uses the cores that train, so it cannot overlap the backward
   // pass.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
@@ -144,14 +139,16 @@ Encoding PlannerInput::gradient_encoding(std::span<const Candidate> workers) con
   return rounds ? Encoding{Compression::BFloat16} : lossless();
 }
 
-// Without aggregators all bytes pass the coordinator's link, up and down at the same time.
+// Without aggregators all bytes pass the coordinator's link, up and down at the same time. Those of
+// its own host's workers do not.
 double exchange_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                         Encoding encoding) {
   if (const auto found = spread(input, workers, encoding)) return found->seconds;
+  const bool has_network = std::ranges::any_of(workers, &Candidate::is_remote);
   Link all{0, 0};
   for (const Candidate& worker : workers) {
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
-    all.seconds_per_byte += worker.link.seconds_per_byte;
+    if (worker.is_remote || !has_network) all.seconds_per_byte += worker.link.seconds_per_byte;
   }
   return all.seconds(input.bytes(encoding) * (1 + 1 / input.buckets));
 }

@@ -20,6 +20,26 @@ cluster::Options options_of_agents(const Workload& workload) {
   return options;
 }
 
+// The network charges each byte of a small model `scale` times, so the coordinator measures slow
+// links. The planner gets the real size and the real links, with which its constants have their
+// real weight.
+paceline::lockstep::Chooser at_real_size(paceline::lockstep::Chooser choose, double scale) {
+  using paceline::lockstep::Candidate;
+  return [choose = std::move(choose), scale](paceline::lockstep::PlannerInput input,
+                                             std::span<const Candidate> given,
+                                             const paceline::lockstep::Plan& current) {
+    input.float32_bytes *= scale;
+    input.lossless_bytes *= scale;
+    for (core::Machine& machine : input.machines) {
+      machine.bytes_per_second =
+          static_cast<std::uint64_t>(scale * static_cast<double>(machine.bytes_per_second));
+    }
+    std::vector<Candidate> workers(given.begin(), given.end());
+    for (Candidate& worker : workers) worker.link.seconds_per_byte /= worker.is_remote ? scale : 1;
+    return choose(input, workers, current);
+  };
+}
+
 }  // namespace
 
 Run::Run(Workload& workload, const SimOptions& options, Learner& learner, bool is_checked,
@@ -85,6 +105,8 @@ void Run::start_coordinator(Pid pid, const cluster::Spawn& spawn) {
   paceline::lockstep::Options options = workload_.run;
   options.machines = spawn.coordinator.machines;
   options.history = hosts_.disk(topology_.site_of(pid)).history(spawn, true);
+  // Merges cost a simulated script no time, whatever their size.
+  if (!options.merges) options.choose = at_real_size(options.choose, scenario_.payload_scale);
   if (spawn.coordinator.has_trained) options.quorum = {};
   auto& role = processes_[pid].coordinator =
       std::make_unique<core::Leased<paceline::lockstep::Coordinator>>(spawn.coordinator.lease,

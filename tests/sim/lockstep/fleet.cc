@@ -14,6 +14,7 @@ namespace {
 // The model is small, and the links are scaled to it. But they must still carry the heartbeats.
 constexpr double kMinModelBytes = 16'000;
 constexpr double kMinBytesPerSecond = 50'000;
+constexpr double kGpt2Weights = 124e6;
 constexpr std::uint64_t kLongRun = 1000;  // steps
 constexpr double kLongestPass = 90;       // Seconds. Two of them must not count as a hang.
 
@@ -148,6 +149,16 @@ double simulated_step_seconds(Setup fleet, const Workers& workers) {
   return usual + (first_of_epoch - usual) / epoch_steps;
 }
 
+// The model stands in for one of this size, and takes as long on its links as before.
+void scale_to(Setup& fleet, double weights) {
+  const double scale = weights / static_cast<double>(fleet.program.padding);
+  fleet.cluster.payload_scale = scale;
+  for (HostSpec& host : fleet.cluster.hosts) {
+    std::uint64_t& rate = host.link->bytes_per_second;
+    rate = static_cast<std::uint64_t>(scale * static_cast<double>(rate));
+  }
+}
+
 bool skips_last_audit(const Program& program, const Outcome& outcome) {
   const core::AuditStats& audits = outcome.stats.lockstep->audits;
   if (!audits.shared || !audits.warning.empty()) return false;
@@ -223,6 +234,7 @@ Setup draw_long_fleet(std::uint64_t seed) {
     speed.slow = {{.factor = std::min(log_uniform(rng, 1.5, 10), max_factor),
                    .until = from_seconds(fastest * steps)}};
   }
+  if (seed % 4 < 2) scale_to(fleet, kGpt2Weights);
   return fleet;
 }
 

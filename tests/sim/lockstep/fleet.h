@@ -15,7 +15,7 @@ Setup draw_fleet(std::uint64_t seed);
 
 // Draws such a fleet with a long script. Most scripts have short epochs, and half of them
 // accumulate 3 to 8 single samples. The first pass takes up to 20 steps longer, and some hosts are
-// up to ten times slower during the first steps.
+// up to ten times slower during the first steps. Half of the models have 124 million weights.
 Setup draw_long_fleet(std::uint64_t seed);
 
 // Runs a long fleet. The outcome fails unless its second half has 0.9 of the speed of the best

@@ -80,6 +80,7 @@ struct Program {
   bool has_single_samples = false;  // A step accumulates batches of one sample.
   bool may_count = false;           // As in protocol::Auditing.
   bool computes_in_bfloat16 = false;
+  Duration packing{};  // Time of the copies in each step that exchanges gradients.
 
   double work(protocol::Range positions) const;  // Relative to an average batch.
 

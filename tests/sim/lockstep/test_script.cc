@@ -296,8 +296,9 @@ void TestScript::skip(const paceline::lockstep::Ranges& parts) {
 bool TestScript::load() {
   longest_load_ = std::max({longest_load_, busy_until_ - busy_since_, Duration{1}});
   audit_time_ = begin_audit_passes();
-  worker_.rounds().count_overhead(audit_time_);
-  return go(&TestScript::begin_pass, audit_time_);
+  const Duration overhead = audit_time_ + (is_shared() ? program_.packing : Duration{});
+  worker_.rounds().count_overhead(overhead);
+  return go(&TestScript::begin_pass, overhead);
 }
 
 // In a script's own loop, an audit pass takes the place of the dummy.

@@ -59,6 +59,8 @@ void Membership::take(WorkerId member, const protocol::Report& report) {
   const Member& before = roster_.at(member);
   if (before.has_left_loop() && report.epoch > before.report->epoch)
     run_.step_times.observe_epoch_end(member, to_seconds(run_.out.now() - before.told_at));
+  if (!before.report && !run_.progress.has_begun() && roster_.is_remote(member))
+    run_.links.confirm(member, replication_.snapshots.model_bytes());
   roster_.edit(member).report = report;
   if (roster_.at(member).is_idle()) roster_.apply(member, MemberEvent::Idle);
   replication_.merge_log.take(member, report);

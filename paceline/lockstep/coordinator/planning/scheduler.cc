@@ -14,6 +14,9 @@ namespace paceline::lockstep {
 namespace {
 
 constexpr double kMinStepsLeft = 200;
+// Longest exchange of a run's first step. Two of them fit the guarantee of a short run, and the run
+// then knows the time of a step.
+constexpr double kMaxFirstExchange = 1.5;  // seconds
 
 // Estimates the remaining steps. If the script does not name its last step, this assumes that a run
 // that has lasted long will go on for as long again.
@@ -356,11 +359,24 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
   // Before a new phase or coordinator, the links have carried gradients already.
   if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
   if (worker.link.is_long()) return false;  // Its messages alone would delay the first steps.
-  double exchange = static_cast<double>(all.size() - 1) *
-                    worker.link.seconds(planner_input_.bytes(planner_input_.lossless()));
+  const Encoding encoding = planner_input_.lossless();
+  double exchange = std::min(
+      exchange_seconds(planner_input_, all, encoding),
+      static_cast<double>(all.size() - 1) * worker.link.seconds(planner_input_.bytes(encoding)));
   if (!planner_input_.backend(all).empty())
     exchange = std::min(exchange, planner_input_.corrections.gradient_seconds(planner_input_, all));
-  return exchange < kGraceSeconds;
+  return exchange < kMaxFirstExchange;
+}
+
+// An audit keeps its workers. But a first one with long exchanges goes on only as long as the
+// planner expects a gain from them.
+bool Scheduler::audit_keeps_plan(std::span<const Candidate> candidates, std::uint64_t step) const {
+  if (!audits_.keeps_plan(step) || !is_plan_present(candidates)) return false;
+  if (audits_.has_shared() || !planner_input_.backend(plan_).empty()) return true;
+  const Candidates workers = Estimator(planner_input_, candidates).members(plan_);
+  if (exchange_seconds(planner_input_, workers, plan_.encoding) < kGraceSeconds) return true;
+  const std::optional<Plan> best = run_.options.choose(planner_input_, workers, {});
+  return !best || best->shares.size() > 1;
 }
 
 bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
@@ -383,7 +399,7 @@ std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
 
 std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
                                          std::uint64_t step) {
-  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
+  if (audit_keeps_plan(candidates, step)) return plan_;
   planner_input_.late = stragglers_.late();
   // A plan that has only served the first audit has shared no step, so its speed is unknown. The
   // planner usually prefers the current plan. It gets an empty one here, and chooses freely.
@@ -528,8 +544,13 @@ void Scheduler::note_change(const Plan& before, std::size_t candidates) {
   const bool shares = plan_.shares.size() > 1;
   gain_check_.restart(run_.out.now(), shares ? plan_.change_seconds : 0);
   if (shares && job_.is_at_start(run_.progress)) gain_check_.begin_together();
-  if (!shares && before.shares.size() > 1 && candidates > 1)
-    gain_check_.stop_sharing(run_.out.now());
+  if (shares || before.shares.size() < 2 || candidates < 2) return;
+  double transfer = HUGE_VAL;
+  for (const WorkerId worker : before.workers()) {
+    if (!plan_.shares.contains(worker))
+      transfer = std::min(transfer, replication_.replay.copy_seconds(worker));
+  }
+  gain_check_.stop_sharing(run_.out.now(), transfer);
 }
 
 void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> candidates) {

@@ -83,6 +83,7 @@ class Scheduler {
   std::vector<Candidate> trainers();
   void calibrate_newcomers();
   bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
+  bool audit_keeps_plan(std::span<const Candidate> candidates, std::uint64_t step) const;
   bool is_plan_present(std::span<const Candidate> candidates) const;
   std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;
   std::optional<Plan> next_plan(std::span<const Candidate> candidates, std::uint64_t step);

@@ -11,7 +11,8 @@ namespace {
 constexpr double kFirstProbe = 8U << 10U;  // bytes
 constexpr double kMinProbe = 512U << 10U;  // A link may let a short burst pass at once.
 constexpr double kMaxProbe = 8U << 20U;
-constexpr double kLongProbe = 0.2;  // seconds
+constexpr double kLongProbe = 0.2;            // seconds
+constexpr double kMinSecondsPerByte = 1e-12;  // For a probe that has taken no time.
 constexpr double kQueuedSeconds = 0.025;
 constexpr double kAgreement = 1.5;  // Largest ratio of two rates that confirm each other.
 constexpr Duration kMinProbePause = std::chrono::seconds(5);
@@ -29,6 +30,14 @@ void Links::add_measured(WorkerId worker, const core::Machine& host) {
 void Links::measure(WorkerId worker, bool is_urgent) {
   known_.erase(worker);
   waiting_[worker] = out_.now() + (is_urgent ? Duration{} : kMaxProbeWait);
+  start_probes();
+}
+
+void Links::confirm(WorkerId worker, std::size_t model_bytes) {
+  const Link link = of(worker);
+  if (!is_known(worker) || link.is_long() || link.seconds(kMaxProbe) > kGraceSeconds / 2) return;
+  if (link.seconds(static_cast<double>(model_bytes)) < kGraceSeconds / 2) return;
+  waiting_[worker] = out_.now() + kMaxProbeWait;
   start_probes();
 }
 
@@ -115,7 +124,7 @@ bool Links::conclude(WorkerId worker, const Probing& last) {
   const double added = static_cast<double>(last.bytes - last.previous_bytes);
   const double twice = std::max((last.seconds - last.round_trip) / static_cast<double>(last.bytes),
                                 (last.seconds - last.previous_seconds) / added);
-  const Link found{last.round_trip, std::max(twice / 2, Link{}.seconds_per_byte)};
+  const Link found{last.round_trip, std::max(twice / 2, kMinSecondsPerByte)};
   out_.log(core::Level::Info, cat("the link of worker ", worker, " has a round trip of ",
                                   fixed(1e3 * found.round_trip, 1), " ms and carries ",
                                   fixed(8e-6 / found.seconds_per_byte, 2), " Mbit/s"));

@@ -21,6 +21,7 @@ class Links {
   Links(core::Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}
 
   bool is_known(WorkerId worker) const { return known_.contains(worker); }
+  bool is_probed(WorkerId id) const { return waiting_.contains(id) || open_.contains(id); }
   Link of(WorkerId worker) const { return is_known(worker) ? known_.at(worker).link : Link{}; }
   std::uint64_t window_bytes(WorkerId worker) const;  // For a transfer over its link.
 
@@ -28,6 +29,10 @@ class Links {
   // Takes the figures that the worker's host has measured when it joined. Reviews check them.
   void add_measured(WorkerId worker, const core::Machine& host);
   void measure(WorkerId worker, bool is_urgent);  // An urgent probe does not wait for its turn.
+  // A script that is still starting slows its probes down. Call this once it is ready. It measures
+  // again if the model is large enough for the error to matter, and the link fast enough to be
+  // measured quickly.
+  void confirm(WorkerId worker, std::size_t model_bytes);
   void cancel(WorkerId worker);
   // Measures a known link again, if that is due. Exchanges share a busy link with the probes.
   void review(WorkerId worker, bool is_busy);

@@ -12,6 +12,9 @@ namespace {
 // First pause of an idle worker, relative to the cost of its trial. It is short, because the first
 // measurement is the most likely one to be wrong.
 constexpr double kPauseOverCheapTrial = 8;
+// Shortest pause after which a trial ignores the measured copies. It then costs about 1% of the
+// time.
+constexpr double kStepsToForgetCopies = 500;
 
 }  // namespace
 
@@ -80,6 +83,7 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     const double error = std::min(0.5, std::abs(seconds / time->of(report.positions) - 1));
     trial.noise += (error - trial.noise) / static_cast<double>(kTrialSteps);
   }
+  if (traffic == Traffic::Gradients) ++trial.exchanges;
   trial.overheads[traffic].add(to_seconds(core::duration_of(report.overhead_nanoseconds)));
   for (std::uint64_t i = 0; i < std::min(steps, kFewSteps); ++i) {
     trial.timer.observe(report.positions, std::max(seconds, 1e-6));
@@ -157,6 +161,8 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
         static_cast<std::uint64_t>(std::ranges::min(trial.passes, {}, &Pass::pace).positions);
   }
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
+  // The first exchanges touch fresh memory. Their copies must not end a trial.
+  if (trial.exchanges < kFewSteps) candidate.overheads.erase(Traffic::Gradients);
   // The worker has had only tiny parts, whose time may be mostly fixed. Assume that half of it is.
   // The worker can then get a larger part, which shows its real speed.
   const bool knows_only_min_part = candidate.time && trial.steps > 1 &&
@@ -200,7 +206,13 @@ bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planne
   const double pause = std::max(shortest, factor * cost) * (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};
-  for (auto& [worker, other] : records_) other.trial.overheads.erase(Traffic::Merges);
+  for (auto& [worker, other] : records_) {
+    other.trial.overheads.erase(Traffic::Merges);
+    // A worker that trains alone measures no copies, so a wrong time would prevent each trial.
+    if (pause < kStepsToForgetCopies * run_step) continue;
+    other.trial.overheads.erase(Traffic::Gradients);
+    other.trial.exchanges = 0;
+  }
   record.out_since = now;
   record.failed_trials = std::min(record.failed_trials + 1, kMaxDoublings);
   return true;

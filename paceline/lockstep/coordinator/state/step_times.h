@@ -62,6 +62,7 @@ class StepTimes {
     std::uint64_t whole_steps = 0;
     std::map<Traffic, sync::MovingMedian> overheads;  // seconds
     std::uint64_t steps = 0;                          // Steps that the timer has seen.
+    std::uint64_t exchanges = 0;                      // Of gradients, among the overheads.
     std::uint64_t largest_part = 0;
     std::vector<Pass> passes;        // The newest ones. They serve until the timer has a model.
     std::optional<Pass> audit_pass;  // The one with the best pace.

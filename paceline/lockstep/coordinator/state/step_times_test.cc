@@ -17,6 +17,21 @@ TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
   EXPECT_THAT(trials, ::testing::ElementsAre(2, 6, 14, 30, 62, 126));
 }
 
+TEST_F(StepTimesTest, CopiesCountFromTheThirdExchangeUntilATrialAfterALongPause) {
+  const auto overheads = [&] { return run.step_times.describe(kMain, {12}).overheads; };
+  for (const std::uint64_t milliseconds : {900U, 100U, 100U}) {
+    EXPECT_FALSE(overheads().contains(Traffic::Gradients));
+    run.step_times.observe(kMain,
+                           {.positions = 6, .overhead_nanoseconds = milliseconds * 1'000'000}, 1,
+                           Traffic::Gradients, 12);
+  }
+  EXPECT_DOUBLE_EQ(overheads().at(Traffic::Gradients), 0.1);
+  for (int second = 0; second < 200; ++second) {
+    run.step_times.retry_idle(kThird, seconds(second), job.planner_input, {}, 0.1, true);
+    ASSERT_EQ(overheads().contains(Traffic::Gradients), second < 126) << second;
+  }
+}
+
 TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButAuditPassesOnlyBoundItsTime) {
   for (const auto& [positions, milliseconds] : {std::pair(2U, 9000ULL), {8, 90}, {2, 30}}) {
     run.step_times.observe(kSecond, positions,
