@@ -30,8 +30,8 @@ Json listed(const store::RunFolder& run, const store::RunFolder& results) {
   out["run"] = run.name();
   out["path"] = results.path.string();
   for (const char* name :
-       {"exit", "mode", "policy", "model", "seed", "workers", "seconds", "batches", "samples",
-        "test_accuracy", "seconds_to_target", "target_problem"}) {
+       {"exit", "mode", "policy", "model", "seed", "workers", "seconds", "total_seconds", "resumed",
+        "batches", "samples", "test_accuracy", "seconds_to_target", "target_problem"}) {
     out[name] = monitoring::field(known, name);
   }
   if (summary) return out;
@@ -47,6 +47,13 @@ Json listed(const store::RunFolder& run, const store::RunFolder& results) {
 std::string cell(const Json& run, const char* name, int digits) {
   const auto value = monitoring::number(run, name);
   return value ? fixed(*value, digits) : "-";
+}
+
+std::string seconds_cell(const Json& run) {
+  if (monitoring::number(run, "total_seconds")) return cell(run, "total_seconds", 1);
+  const bool is_partial =
+      monitoring::number(run, "seconds") && !monitoring::text(run, "resumed").empty();
+  return cat(cell(run, "seconds", 1), is_partial ? " (since the resume)" : "");
 }
 
 std::string runs_text(const std::vector<Json>& runs) {
@@ -72,7 +79,7 @@ std::string runs_text(const std::vector<Json>& runs) {
     table.add({monitoring::text(run, "run"), exit.empty() ? "no summary" : exit,
                policy.empty() ? "-" : policy, monitoring::text(run, "model"),
                cell(run, "workers", 0), counts_steps ? count : "-", counts_steps ? "-" : count,
-               cell(run, "samples", 0), cell(run, "seconds", 1),
+               cell(run, "samples", 0), seconds_cell(run),
                cat(is_bound ? "at most " : "", cell(run, "seconds_to_target", 1)),
                cell(run, "test_accuracy", 4)});
   }

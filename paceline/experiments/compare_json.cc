@@ -155,6 +155,12 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
   summary["servers"] = comparison.servers;
   summary["seed"] = comparison.seeds == 1 ? Json(comparison.first_seed) : Json();
   if (comparison.target_accuracy) summary["target_accuracy"] = *comparison.target_accuracy;
+  const Spread reached = spread_of(policy, &Outcome::seconds_to_target);
+  if (reached.count > 0 && reached.count < policy.outcomes.size()) {
+    summary["partly_at_target"] = {
+        {"seconds", reached.mean},
+        {"seeds", cat(reached.count, " of ", policy.outcomes.size(), " seeds")}};
+  }
   summary.erase("by_seed");
   summary.erase("failures");  // A run lists them under this name.
   summary["pushes"] = {{"applied", summary["pushes"]}};

@@ -13,6 +13,27 @@ constexpr double kFramesOfPast = 64;  // A run may end long before its budget do
 constexpr std::size_t kComparedSpans = 15'000;
 constexpr Duration kMinPause = std::chrono::milliseconds(10);
 
+// The timeline lets a worker wait once no samples are left for it. The simulation's `wait_share`
+// counts only the waits for the policy, and the report must show one share.
+bool has_no_samples_left(const core::RunStats& stats, std::uint32_t worker) {
+  return !stats.lockstep && stats.workers[worker].state == core::WorkerStats::State::Done;
+}
+
+// Returns totals that add up to `seconds`, with the waits of `wait_share`. Any other idle time
+// counts as away.
+monitoring::Timeline::Totals as_measured(monitoring::Timeline::Totals totals,
+                                         const core::WorkerStats& worker, double seconds) {
+  using monitoring::WorkerState;
+  double& waiting = totals[static_cast<std::size_t>(WorkerState::Waiting)];
+  waiting = 0;
+  const double others = std::accumulate(totals.begin(), totals.end(), 0.0);
+  const double rest = std::max(0.0, seconds - to_seconds(worker.waited));
+  for (double& total : totals) total *= others > rest ? rest / others : 1;
+  totals[static_cast<std::size_t>(WorkerState::Away)] += std::max(0.0, rest - others);
+  waiting = to_seconds(worker.waited);
+  return totals;
+}
+
 }  // namespace
 
 void SimObserver::see(Time now, const core::Input& input, const core::Outputs& outputs,
@@ -35,6 +56,7 @@ void SimObserver::see(Time now, const core::Input& input, const core::Outputs& o
 
 monitoring::Json SimObserver::finish(Time now, const core::RunStats& stats) {
   if (!ended_) ended_ = stats.training ? to_seconds(now - stats.started) : 0;
+  is_finished_ = true;
   add_frame(*ended_, stats);
   return history_.to_json();
 }
@@ -50,6 +72,11 @@ void SimObserver::add_frame(double seconds, const core::RunStats& stats) {
   lanes_.drain_into(frame, stats);
   std::erase_if(frame.spans, [](const auto& span) { return span.worker >= kRecordedWorkers; });
   std::erase_if(frame.left_out, [](const auto& work) { return work.worker >= kRecordedWorkers; });
+  for (monitoring::Span& span : frame.spans) {
+    const bool is_open_wait = span.state == monitoring::WorkerState::Waiting && span.end >= seconds;
+    if (is_open_wait && has_no_samples_left(stats, span.worker))
+      span.state = monitoring::WorkerState::Away;
+  }
   if (options_.is_compared && spans_ >= kComparedSpans) {
     frame.spans.clear();
     frame.barriers.clear();
@@ -78,12 +105,19 @@ monitoring::Json SimObserver::status(double seconds, const core::RunStats& stats
   const auto per_second = [&](std::uint64_t count) {
     return seconds > 0 ? Json(static_cast<double>(count) / seconds) : Json();
   };
+  // The shares of an Outcome end with the last update, unless the time limit has cut the run.
+  const bool is_cut = options_.seconds && from_seconds(seconds) >= from_seconds(*options_.seconds);
+  const bool ends_with_update = is_finished_ && !is_cut;
+  const double measured =
+      ends_with_update ? to_seconds(stats.last_applied - stats.started) : seconds;
   monitoring::Timeline::Totals time{};
   std::uint64_t steps = 0;
   Json workers = Json::array();
   for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
     const core::WorkerStats& worker = stats.workers[w];
-    const monitoring::Timeline::Totals totals = lanes_.totals(w);
+    monitoring::Timeline::Totals totals = lanes_.totals(w);
+    if (is_finished_ || has_no_samples_left(stats, w))
+      totals = as_measured(totals, worker, measured);
     std::ranges::transform(time, totals, time.begin(), std::plus());
     steps += worker.steps;
     if (w >= kRecordedWorkers) continue;

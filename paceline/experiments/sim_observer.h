@@ -45,6 +45,7 @@ class SimObserver {
   Time next_{};                  // Time of the next frame.
   std::size_t inputs_ = 0;       // Inputs since the last frame.
   std::optional<double> ended_;  // Duration of the training, in seconds.
+  bool is_finished_ = false;     // The statistics are final, and include all open waits.
   double seconds_ = 0;           // Time of the last frame.
   std::size_t spans_ = 0;        // Spans that have begun.
   std::size_t failures_ = 0;     // Failures in the frames so far.

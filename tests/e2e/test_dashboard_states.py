@@ -264,11 +264,11 @@ def test_a_run_waits_for_its_second_site(start, show):
     assert "Speed-up" not in page.inner_text("#summary"), "no machine has all data"
 
 
-def test_the_alert_tells_a_lost_host_from_a_healthy_one_with_its_name(tmp_path, start, show):
+def test_all_views_tell_a_lost_host_from_a_healthy_one_with_its_name(tmp_path, start, show):
     script = tmp_path / "train.py"
     script.write_text(endless_script())
     slowly = ["-n", "1", "--step-floor-ms", "100"]
-    run = start("run", OPEN, "--min-machines", "2", *slowly, script)
+    run = start("run", OPEN, "--min-machines", "2", "--set=cluster.lost_after=6", *slowly, script)
     other = start("join", run.said(r"paceline join (\S+)"), *slowly, script, host="second")
     page = show(run.url())
     wait_for_step(page, 5)
@@ -279,11 +279,32 @@ def test_the_alert_tells_a_lost_host_from_a_healthy_one_with_its_name(tmp_path, 
     assert f"Worker 1 on {doomed} was lost" in page.inner_text("#alerts > .banner.bad .what")
     assert names.last.inner_text() == f"worker 1 on {doomed}"
 
+    run.stop()
+    loss = f"the run has lost the host {doomed}"
+    assert run.said(r"hosts: +(.+)") == start("status").said(r"warning: (the run .+)") == loss
+    assert last_state(page) == "Stopped"
+    for view in (page, show((run.folder / "runs/latest/report.html").as_uri())):
+        assert loss[1:] in view.inner_text("h3:text('What went wrong') + ul")
+
 
 def figure(page, label):
     """Returns the value and the note of a figure at the top of the page."""
     found = page.locator("#summary .figure", has=page.locator(".label", has_text=label))
     return found.locator(".value").inner_text(), found.locator(".note").first.inner_text()
+
+
+def result(page, name):
+    return page.inner_text(f"dt:text-is('{name}') + dd")
+
+
+def assert_caption_is_result(page, metric, name):
+    """The figure above a chart is that of the results. Returns the model that both name."""
+    value, _, model = result(page, name).partition(" ")
+    caption = page.locator(f'[data-metric="{metric}"] figcaption')
+    shown = float(caption.locator(".latest").inner_text())
+    assert shown == pytest.approx(float(value), rel=1e-3, abs=1e-4)
+    assert caption.locator(".note").text_content() == model.strip("()")
+    return model
 
 
 def seconds_in(text):
@@ -302,8 +323,19 @@ def stop_and_compare_views(run, page, show, start):
     status = start("status")
     assert status.process.wait(DEADLINE) == 0
     assert status.said(r"\ntime +(.+)") == time
+    listed = start("runs")
+    assert listed.process.wait(DEADLINE) == 0
+    assert listed.log.read_text().split()[-3] == seconds
+    part = " (since the resume)" if "resume" in time else ""
+    totals = {name: status.said(rf"\n{name} +(.+)") for name in ("pushes", "pushed", "pulled", "steps, by worker")}
+    for total in [*totals.values(), run.said(r"shares: +(.+)")]:
+        assert re.fullmatch(rf"[^()]+{re.escape(part)}", total)
     for view in (page, show((run.folder / "runs/latest/report.html").as_uri())):
-        assert view.inner_text("dt:text-is('time') + dd") == time
+        assert result(view, "time") == time
+        assert all(result(view, name) == totals[name] for name in ("pushes", "pushed", "pulled"))
+        for section in ("#machines", "#time"):
+            assert ("ince the resume" in view.inner_text(section)) == bool(part)
+        assert assert_caption_is_result(view, "loss", "training loss") == ""
         assert seconds_in(figure(view, "Training time")[0]) == pytest.approx(float(seconds), abs=0.55)
         assert figure(view, "Progress")[1].replace(",", "").startswith(f"step {steps} of")
         assert figure(view, "Speed-up")[0] == run.said(r"speed-up: +at most ([\d.]+)x") + "×"
@@ -340,6 +372,45 @@ def test_all_views_of_a_run_and_of_its_resumption_agree(tmp_path, start, show):
     loss = re.search(r"Worker 1 .* at ([\d.]+) s", page.inner_text("h3:text('What went wrong') + ul"))
     minutes, seconds = map(int, moment.split(":"))
     assert float(loss[1]) == pytest.approx(60 * minutes + seconds, abs=0.55)
+
+
+SMALL_TRAINING = """
+model.name = "softmax"
+data.name = "synthetic"
+train = { samples = 1_000_000, batch_size = 8, eval_every_samples = 160 }
+optimizer.lr = 1.0
+sync.policy = "bsp"
+"""
+
+
+def test_all_views_of_an_early_stop_give_its_reason_and_name_their_model(paceline, tmp_path, show):
+    (tmp_path / "run.toml").write_text(SMALL_TRAINING)
+    printed = paceline("train", "run.toml", "-np", 2, "--set=train.patience=3").out
+    status = dict(re.findall(r"^(\S.*?)  +(.+)", paceline("status").out, re.M))
+    page = show((tmp_path / "runs/latest/report.html").as_uri())
+    assert page.inner_text("h1") == "Finished early"
+    assert status["early stop"].startswith("the test loss has not fallen for 3 evaluations")
+    assert status["early stop"][1:] in page.inner_text("#summary")
+    assert assert_caption_is_result(page, "test_loss", "test loss") == "(best model)"
+    assert assert_caption_is_result(page, "loss", "training loss") == "(last model)"
+    for name in ("test accuracy", "training loss"):
+        assert re.search(rf"{name}: +(.+)", printed)[1] == status[name] == result(page, name)
+
+
+def test_a_simulation_has_one_waiting_share_and_counts_the_seeds_at_its_target(paceline, tmp_path, show):
+    (tmp_path / "run.toml").write_text(SMALL_TRAINING)
+    words = "sim --train run.toml --compare bsp,asp --set=train.samples=320 --seeds 3".split()
+    bsp = paceline(*words, "--json").json["policies"][0]
+    best = max(point["test_accuracy"] for seed in bsp["by_seed"] for point in seed["evaluations"])
+    printed = paceline(*words, f"--set=train.target_accuracy={best}", "--report", "r.html").out
+    waiting, seconds, seeds = re.search(
+        r"^bsp .* ([\d.]+) \(\S+ to \S+\)% .* ([\d.]+), (\d of 3)", printed, re.M
+    ).groups()
+    page = show((tmp_path / "r.html").as_uri())
+    row = page.locator("#results tr", has=page.locator("th:text-is('time to target')"))
+    assert row.locator("td").first.inner_text().endswith(f": {seconds}s, {seeds} seeds")
+    assert f"waits {float(waiting):.0f}% " in page.locator("#summary .figure").first.inner_text()
+    assert f"{float(waiting):.0f}% waiting" in page.locator("#time .compared").first.inner_text()
 
 
 def test_the_report_of_a_simulation_has_the_means_and_the_winners_of_its_table(paceline, tmp_path, show):

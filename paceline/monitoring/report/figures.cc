@@ -98,8 +98,12 @@ Json figures_json(const ReportRun& run) {
                                     : recent_throughput(status);
   // A simulation states the mean over its seeds.
   const std::optional<double> waiting = number(training, "wait_share_mean");
+  const bool continues = !text(run.summary, "resumed").empty();
   return {{"seconds", own || earlier > 0 ? Json(earlier + own.value_or(0)) : Json()},
           {"own_seconds", earlier > 0 ? Json(own.value_or(0)) : Json()},
+          {"is_resumed", continues || earlier > 0 || run.is_joined},
+          {"lacks_earlier",
+           earlier <= 0 && number(field(run.summary, "ledger"), "before") > 0 && continues},
           {"throughput", or_null(throughput.per_second)},
           {"throughput_unit", throughput.unit},
           {"speedup", or_null(shown_speedup(training))},

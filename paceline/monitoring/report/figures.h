@@ -23,6 +23,8 @@ std::optional<double> shown_speedup(const Json& training);
 //
 //   seconds           training time, with the runs that this one continues
 //   own_seconds       the part since the resume, or null if the run continues no other
+//   is_resumed        true if counts such as the pushes cover only the part since a resume
+//   lacks_earlier     true if `seconds` does so too, because the earlier run has left no history
 //   throughput        recent while the run trains, and afterwards the mean since the resume
 //   throughput_unit   "samples", "steps" or "batches", each per second
 //   speedup           see shown_speedup()

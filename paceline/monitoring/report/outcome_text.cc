@@ -9,6 +9,7 @@
 #include "paceline/core/verdict.h"
 #include "paceline/monitoring/report/estimate.h"
 #include "paceline/monitoring/report/figures.h"
+#include "paceline/monitoring/report/lost_hosts.h"
 #include "paceline/monitoring/report/stalls.h"
 
 namespace paceline::monitoring {
@@ -146,7 +147,14 @@ std::string time_text(const Json& figures) {
   const std::optional<double> seconds = number(figures, "seconds");
   const std::optional<double> own = number(figures, "own_seconds");
   if (!seconds) return {};
-  return cat(fixed(*seconds, 1), "s", own ? cat(" (", fixed(*own, 1), "s since the resume)") : "");
+  const std::string all = cat(fixed(*seconds, 1), "s");
+  if (field(figures, "lacks_earlier") == true) return of_last_part(all, figures);
+  return cat(all, own ? cat(" (", fixed(*own, 1), "s since the resume)") : "");
+}
+
+std::string of_last_part(const std::string& count, const Json& figures) {
+  const bool is_partial = !count.empty() && field(figures, "is_resumed") == true;
+  return is_partial ? cat(count, " (since the resume)") : count;
 }
 
 double transferred_bytes(const Json& training) {
@@ -165,7 +173,7 @@ std::string saved_bytes_text(const Json& training) {
 }
 
 std::vector<std::string> remark_lines(const Json& training) {
-  std::vector<std::string> lines{stalls_text(training),
+  std::vector<std::string> lines{of_last_part(stalls_text(training), field(training, "figures")),
                                  printable(text(field(training, "time"), "text"))};
   for (const Json& difference : list(training, "differences")) {
     const core::Difference reason{text(difference, "kind"), text(difference, "text")};
@@ -193,13 +201,14 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
                                        const ReportRun& run, const std::string& model,
                                        std::size_t room) {
   const Json& training = run.summary;
+  const Json figures = figures_json(run);
   const Assessment found = core::assess(stats);
   std::vector<std::string> lines;
   add_line(lines, stats.lockstep ? "steps:" : "batches:",
            found.verdict ? work_text(stats, run) : "none completed");
   if (found.verdict && stats.workers.size() > 1) {
     add_line(lines, "speed-up:", speedup_text(training));
-    add_line(lines, "shares:", shares_text(stats));
+    add_line(lines, "shares:", of_last_part(shares_text(stats), figures));
   }
   add_line(lines, "network:", links_text(stats));
 
@@ -208,10 +217,11 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
     if (lines.size() + kVerdictAndModel < room) add_line(lines, label, words);
   };
   if (const std::string saved = saved_bytes_text(training); !saved.empty())
-    add_detail("traffic:", cat("saved ", saved));
+    add_detail("traffic:", of_last_part(cat("saved ", saved), figures));
   add_detail("time:", text(field(training, "time"), "text"));
 
-  add_line(lines, "stalls:", stalls_text(training));
+  add_line(lines, "stalls:", of_last_part(stalls_text(training), figures));
+  add_line(lines, "hosts:", lost_hosts_text(training));
   if (!stats.alerts.empty())
     add_line(lines, "alerts:", cat("`paceline status` lists ", stats.alerts.size()));
   if (found.verdict && (stats.lockstep || config.is_script()))

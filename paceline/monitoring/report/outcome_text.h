@@ -17,6 +17,8 @@ namespace paceline::monitoring {
 std::string speedup_text(const Json& training);
 // Returns "49.0s", or "49.0s (33.0s since the resume)", for the result of figures_json().
 std::string time_text(const Json& figures);
+// Marks a count that begins anew at a resume, if the run is a resumed one. An empty text stays so.
+std::string of_last_part(const std::string& count, const Json& figures);
 double transferred_bytes(const Json& training);  // Pushes and pulls together.
 // Returns a text such as "90 MB of 100 MB in pushes and pulls (90.0%)". It is empty without a
 // gradient code or quantization.

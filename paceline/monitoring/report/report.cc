@@ -11,6 +11,7 @@
 #include "paceline/monitoring/report/figures.h"
 #include "paceline/monitoring/report/history/history.h"
 #include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/lost_hosts.h"
 #include "paceline/monitoring/report/outcome_text.h"
 #include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/scores.h"
@@ -92,6 +93,10 @@ std::string in_ledger_units(const Json& summary, const std::optional<double>& co
 std::string to_target(const Json& summary) {
   const auto target = number(summary, "target_accuracy");
   if (!target) return std::string(kNone);
+  if (const Json& some = field(summary, "partly_at_target"); some.is_object()) {
+    return cat(percent(target), ": ", shown(number(some, "seconds"), 1, "s"), ", ",
+               text(some, "seeds"));
+  }
   const auto seconds = number(summary, "seconds_to_target");
   const bool measured = number(summary, "test_accuracy").has_value();
   const bool is_bound = seconds && !text(summary, "target_problem").empty();
@@ -101,8 +106,9 @@ std::string to_target(const Json& summary) {
                         : "never measured");
 }
 
-// Names the version that a test metric belongs to, if that is not the saved one.
+// Names the model that a test metric belongs to, if that is not simply the last one.
 std::string with_version(const Json& summary, const std::string& metric) {
+  if (field(summary, "best").is_object() && metric != kNone) return cat(metric, " (best model)");
   const auto evaluated = number(summary, "evaluated_version");
   const auto saved = number(summary, "saved_version");
   if (!saved || evaluated == saved || metric == kNone) return metric;
@@ -114,6 +120,11 @@ std::string accuracy(const Json& summary) {
   const std::string why = text(summary, "evaluation_problem");
   if (!number(summary, "evaluated_version") && !why.empty()) return cat("not measured; ", why);
   return with_version(summary, percent(number(summary, "test_accuracy"), 2));
+}
+
+std::string training_loss(const Json& summary) {
+  const auto loss = number(summary, "train_loss");
+  return cat(shown(loss, 4), loss && field(summary, "best").is_object() ? " (last model)" : "");
 }
 
 std::string pushes(const Json& summary) {
@@ -146,9 +157,11 @@ std::string throughput(const Json& summary) {
 }
 
 using Cell = std::string (*)(const Json& summary);
+enum class Covers : bool { Training, LastPart };  // A checkpoint has no counts of the last kind.
 struct Row {
   std::string_view head;
   Cell cell;
+  Covers covers = Covers::Training;
 };
 
 constexpr Row kRows[] = {
@@ -167,6 +180,7 @@ constexpr Row kRows[] = {
        const auto code = number(s, "exit_code");
        return cat(text(s, "exit"), code && *code != 0 ? cat(" (exit code ", whole(code), ")") : "");
      }},
+    {"early stop", [](const Json& s) { return text(s, "early_stop"); }},
     {"policy",
      [](const Json& s) {
        const std::string code = text(s, "code");
@@ -179,7 +193,7 @@ constexpr Row kRows[] = {
     {"baseline", baseline_text},
     {"recall", recall_text},
     {"best model", best_model_text},
-    {"training loss", [](const Json& s) { return shown(number(s, "train_loss"), 4); }},
+    {"training loss", training_loss},
     {"time", [](const Json& s) { return time_text(field(s, "figures")); }},
     {"throughput", throughput},
     {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, "s"); }},
@@ -194,8 +208,10 @@ constexpr Row kRows[] = {
          all += number(again, lost).value_or(0);
        }
        return all > 0 ? in_ledger_units(s, all) : std::string();
-     }},
-    {"repeated steps", [](const Json& s) { return above(0, number(s, "repeated_steps")); }},
+     },
+     Covers::LastPart},
+    {"repeated steps", [](const Json& s) { return above(0, number(s, "repeated_steps")); },
+     Covers::LastPart},
     {"skipped",
      [](const Json& s) {
        const auto count = number(field(s, "ledger"), "lost");
@@ -214,24 +230,30 @@ constexpr Row kRows[] = {
     {"share, by worker",
      [](const Json& s) {
        return each(list(s, "share"), [](const auto& share) { return percent(share, 0); });
-     }},
-    {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); }},
+     },
+     Covers::LastPart},
+    {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); },
+     Covers::LastPart},
     {"local steps per merge", [](const Json& s) { return above(1, number(s, "local_steps")); }},
     {"waiting, by worker",
      [](const Json& s) {
        return each(list(s, "wait_share"), [](const auto& share) { return percent(share); });
-     }},
+     },
+     Covers::LastPart},
     {"staleness, median / p95 / max",
      [](const Json& s) {
        const Json& of = field(s, "staleness");
        if (!number(of, "max")) return std::string();
        return cat(whole(number(of, "p50")), " / ", whole(number(of, "p95")), " / ",
                   whole(number(of, "max")));
-     }},
-    {"pushes", pushes},
-    {"pushed", [](const Json& s) { return size(number(field(s, "bytes"), "pushed")); }},
-    {"pulled", [](const Json& s) { return size(number(field(s, "bytes"), "pulled")); }},
-    {"traffic saved", saved_bytes_text},
+     },
+     Covers::LastPart},
+    {"pushes", pushes, Covers::LastPart},
+    {"pushed", [](const Json& s) { return size(number(field(s, "bytes"), "pushed")); },
+     Covers::LastPart},
+    {"pulled", [](const Json& s) { return size(number(field(s, "bytes"), "pulled")); },
+     Covers::LastPart},
+    {"traffic saved", saved_bytes_text, Covers::LastPart},
     {"omitted from files", left_out},
     {"SHA-256 of the model",
      [](const Json& s) {
@@ -262,7 +284,11 @@ std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> run
   const Json summaries = list_of(runs, shown_summary);
   for (const Row& row : kRows) {
     std::vector<std::string> cells{std::string(row.head)};
-    for (const Json& summary : summaries) cells.push_back(row.cell(summary));
+    for (const Json& summary : summaries) {
+      const std::string cell = row.cell(summary);
+      const bool may_be_partial = row.covers == Covers::LastPart && cell != kNone;
+      cells.push_back(may_be_partial ? of_last_part(cell, field(summary, "figures")) : cell);
+    }
     const auto is_empty = [](const std::string& cell) { return cell.empty() || cell == kNone; };
     if (!std::all_of(cells.begin() + 1, cells.end(), is_empty)) rows.push_back(std::move(cells));
   }
@@ -307,9 +333,10 @@ Json history_of_evaluations(const ReportRun& run) {
   return history.to_json();
 }
 
-// Returns a sentence for each lost process and skipped batch.
+// Returns a sentence for the lost hosts, and for each lost process and skipped batch.
 std::vector<std::string> loss_lines(const Json& summary) {
   std::vector<std::string> out;
+  if (std::string hosts = lost_hosts_text(summary); !hosts.empty()) out.push_back(std::move(hosts));
   for (const Json& failure : list(summary, "failures")) {
     const std::string role = text(failure, "role");
     const auto rank = whole_number<std::size_t>(failure, "rank");

@@ -8,6 +8,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/figures.h"
+#include "paceline/monitoring/report/lost_hosts.h"
 #include "paceline/monitoring/report/resumed.h"
 #include "paceline/monitoring/report/table.h"
 
@@ -101,6 +102,47 @@ TEST(DashboardDataTest, AResumedRunGoesOnWithTheTimeAndTheClockOfTheEarlierOne) 
   const std::string joined = report_text(join_resumed({{summary("bsp"), ""}, alone[0]}));
   for (const char* what : {"117.6s\n", "somebody at 31.4 s", "somebody at 89.0 s"})
     EXPECT_THAT(joined, HasSubstr(what));
+}
+
+TEST(ReportTextTest, ATotalCoversTheWholeTrainingOrSaysThatItDoesNot) {
+  Json later = summary("asp");
+  later.update(Json{{"resumed", "runs/r-bsp"}, {"seconds", 33}, {"ledger", {{"before", 100}}}});
+  const std::vector<ReportRun> first{{summary("bsp"), ""}};
+  const std::vector<ReportRun> alone{{later, ""}};
+  const std::string joined = report_text(join_resumed({first[0], alone[0]}));
+  EXPECT_THAT(report_text(first), Not(HasSubstr("resume")));
+  for (const std::string& text : {report_text(alone), joined}) {
+    for (const char* count : {"1406 · 469", "1 repeated", "1.3 GB", "2.6 GB"})
+      EXPECT_THAT(text, HasSubstr(cat(count, " (since the resume)\n")));
+    EXPECT_THAT(text, HasSubstr("150000\n"));
+  }
+  EXPECT_THAT(report_text(alone), HasSubstr("33.0s (since the resume)")) << "it has no history";
+  EXPECT_THAT(joined, HasSubstr("117.6s\n"));
+}
+
+TEST(ReportTextTest, NamesAKilledHostAlsoBeforeItsTimeout) {
+  const Json status = Json::parse(R"({"hosts": [
+      {"name": "dead", "presence": "lost"}, {"name": "left", "presence": "leaving"},
+      {"name": "vm", "presence": "active", "first_worker": 0, "workers": 1},
+      {"name": "half", "presence": "active", "first_worker": 1, "workers": 2},
+      {"name": "crashed", "presence": "active", "first_worker": 3, "workers": 1},
+      {"name": "back", "presence": "active", "first_worker": 4, "workers": 1}],
+    "workers": [{"rank": 0, "host": "vm [10.0.0.2]"}],
+    "alerts": [{"kind": "lost", "rank": 0, "at_seconds": 0, "active": true},
+               {"kind": "lost", "rank": 1, "at_seconds": 0, "active": true},
+               {"kind": "lost", "rank": 3, "at_seconds": 0, "active": true},
+               {"kind": "lost", "rank": 4, "at_seconds": 0, "active": false}]})");
+  using enum core::FailureCause;
+  const std::vector<core::Failure> failures{{.node = worker_node({0}), .cause = Connection},
+                                            {.node = worker_node({1}), .cause = Connection},
+                                            {.node = worker_node({3}), .cause = Signal},
+                                            {.node = worker_node({4}), .cause = Connection}};
+  Json earlier = summary("bsp");
+  earlier["lost_hosts"] = lost_hosts(status, failures);
+  Json later = summary("asp");
+  later["resumed"] = "runs/r-bsp";
+  EXPECT_THAT(report_text(join_resumed({{earlier, ""}, {later, ""}})),
+              HasSubstr("warning: the run has lost the hosts dead, vm [10.0.0.2]\n"));
 }
 
 TEST(DashboardDataTest, RunsWithinOnePercentOfTheFastestOneTie) {

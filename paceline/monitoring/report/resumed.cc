@@ -40,6 +40,11 @@ void prepend_summary(Json& later, const Json& earlier) {
   }
   if (field(later, "ledger").is_object())
     later["ledger"]["before"] = field(field(earlier, "ledger"), "before");
+  Json hosts = list(earlier, "lost_hosts");
+  for (const Json& host : list(later, "lost_hosts")) {
+    if (std::ranges::count(hosts, host) == 0) hosts.push_back(host);
+  }
+  later["lost_hosts"] = std::move(hosts);
   later["resumed"] = field(earlier, "resumed");
   prepend_items(later, earlier, "accuracy", "seconds", shift);
 }

@@ -14,12 +14,14 @@ namespace {
 
 constexpr double kOverdueSeconds = 5;
 
-RunState state_after(std::string_view exit, const Json& status) {
+RunState state_after(std::string_view exit, const Json& status, const Json& summary) {
   if (exit == to_string(ExitCode::Ok) && !text(status, "failure").empty())
     return {"trained", "trained, but a script has failed", "warn", true};
   if (exit == to_string(ExitCode::Ok) && field(status, "script_end_unknown") == true)
     return {"trained", "trained; the script ends on another host", "quiet", true};
-  if (exit == to_string(ExitCode::Ok)) return {"finished", "finished", "good", true};
+  const bool is_early = !text(summary.is_object() ? summary : status, "early_stop").empty();
+  if (exit == to_string(ExitCode::Ok))
+    return {"finished", is_early ? "finished early" : "finished", "good", true};
   if (exit == to_string(ExitCode::Interrupted) || exit == to_string(ExitCode::Terminated))
     return {"stopped", "stopped", "quiet", true};
   return {"failed", "failed", "bad", true};
@@ -74,9 +76,9 @@ Json worker_state_json(const Json& worker, const RunState& run, bool has_alert) 
 RunState run_state(const Json& status, const Json& summary, std::optional<double> stale_seconds) {
   // The summary of a simulation has no exit.
   if (summary.is_object())
-    return state_after(summary.contains("exit") ? text(summary, "exit") : "ok", status);
+    return state_after(summary.contains("exit") ? text(summary, "exit") : "ok", status, summary);
   if (const std::string exit = text(status, "exit"); !exit.empty())
-    return state_after(exit, status);
+    return state_after(exit, status, summary);
   if (!stale_seconds) return {"unknown", "outcome unknown", "quiet", true};
 
   const std::string phase = status.contains("phase") ? text(status, "phase") : "starting";

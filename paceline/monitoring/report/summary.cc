@@ -15,6 +15,7 @@
 #include "paceline/core/verdict.h"
 #include "paceline/monitoring/report/estimate.h"
 #include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/lost_hosts.h"
 #include "paceline/monitoring/report/scores.h"
 #include "paceline/monitoring/report/stalls.h"
 
@@ -194,6 +195,17 @@ std::string why_target_is_uncertain(const store::RunSpec& config, const core::Ru
       " s, which may have reached the target. Raise train.eval_every_samples, or free a core");
 }
 
+// Says why a run has completed its training before the end of its budget.
+std::string why_stopped_early(const store::RunSpec& config, const core::RunStats& stats) {
+  if (stats.model.has_stopped_early) {
+    return cat("the test loss has not fallen for ", counted(config.train.patience, "evaluation"),
+               " (train.patience)");
+  }
+  const bool is_at_target = config.train.stop_at_target && stats.target_reached &&
+                            stats.samples.applied + stats.samples.skipped < stats.samples.budget;
+  return is_at_target ? "the model has reached the target accuracy (train.stop_at_target)" : "";
+}
+
 Json evaluation_json(const store::RunSpec& config, const core::RunStats& stats,
                      const core::EvaluationStats& evaluation) {
   return {{"seconds", to_seconds(evaluation.at)},
@@ -265,6 +277,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["unchecked"] = list_of(found.unchecked, difference_json);
   out["mode"] = lockstep ? Json(to_string(lockstep->mode)) : Json();
   out["reason"] = lockstep ? or_null(std::string_view(lockstep->reason)) : Json();
+  out["early_stop"] = or_null(why_stopped_early(config, stats));
   out["code"] = config.code.scheme;
   out["compression"] = lockstep ? Json() : Json(compression::to_string(stats.bytes.compression));
   out["compression_reason"] = or_null(stats.bytes.compression_reason);
@@ -334,6 +347,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& reported,
   out["servers"] = config.cluster.servers;
   out["local_steps"] = stats.local_steps;
   out["seconds"] = or_null(seconds);
+  out["total_seconds"] = nullptr;  // The monitor sets it, because only it knows the earlier runs.
   out["setup_seconds"] = or_null(outcome.setup_seconds);
   out["samples_before"] = as_samples(stats.samples.before);
   out["ledger"] = {{"unit", config.unit()},
@@ -375,6 +389,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& reported,
   out["leases_lost"] = stats.samples.leases_lost;
   out["failures"] =
       list_of(stats.failures, [&](const auto& each) { return failure_json(each, outcome.status); });
+  out["lost_hosts"] = lost_hosts(outcome.status, stats.failures);
   out["samples_skipped"] = as_samples(stats.samples.skipped);
   out["skipped"] = list_of(stats.skipped, skipped_json);
   out["left_out"] = outcome.saved.left_out;

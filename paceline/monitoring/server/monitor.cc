@@ -100,10 +100,13 @@ void Monitor::resume(const store::RunFolder& earlier) {
 
 ReportRun Monitor::set_summary(const Json& summary) {
   const MutexLock lock(mutex_);
-  about_.summary = summary;
-  cached_.clear();
   ReportRun shown = about_;
+  shown.summary = summary;
   shown.history = history_.to_json();
+  if (const Json figures = figures_json(shown); field(figures, "lacks_earlier") != true)
+    shown.summary["total_seconds"] = field(figures, "seconds");
+  about_.summary = shown.summary;
+  cached_.clear();
   return shown;
 }
 

@@ -54,9 +54,10 @@ class Chart {
   constructor(name) {
     this.name = name;
     this.latest = el("span.latest");
+    this.note = el("span.note");
     this.logButton = el("button.log", { "aria-label": `Logarithmic scale for ${name}`, onclick: () => this.toggleLog() }, "log");
     this.area = el("div.plot", { role: "img" });
-    this.element = el("figure", { "data-metric": name }, el("figcaption", el("span.name", name), this.latest, this.logButton), this.area);
+    this.element = el("figure", { "data-metric": name }, el("figcaption", el("span.name", name), this.latest, this.note, this.logButton), this.area);
     new ResizeObserver(() => this.plot?.setSize(this.size())).observe(this.area);
   }
 
@@ -100,8 +101,9 @@ class Chart {
     } else {
       this.plot.setData(data);
     }
-    const latest = runs.length === 1 && this.valueText(listOf(runs[0].curves.get(this.name).values).at(-1));
-    fill(this.latest, latest);
+    const result = runs.length === 1 && !settings.hasMeans ? runs[0].result(this.name) : {};
+    fill(this.latest, runs.length === 1 && this.valueText(result.value ?? listOf(runs[0].curves.get(this.name).values).at(-1)));
+    fill(this.note, isNumber(result.value) && result.note);
     this.area.setAttribute("aria-label", `${this.name}: ${plural(known.length, "point")} between ${this.valueText(low)} and ${this.valueText(high)}`);
   }
 
@@ -262,7 +264,7 @@ class Curves {
     const names = [...new Set([...first, ...own, ...speeds])].filter((name) => all.has(name));
     const shown = this.showsAll ? names : names.slice(0, CHARTS_SHOWN);
     // Policies differ in how long a step takes, so a comparison begins with time.
-    const settings = { axis: this.axis ?? (runs.length > 1 ? "seconds" : "steps"), isSmooth: this.isSmooth, theme: cssValue("card") };
+    const settings = { axis: this.axis ?? (runs.length > 1 ? "seconds" : "steps"), isSmooth: this.isSmooth, hasMeans: Boolean(page.seeds.means), theme: cssValue("card") };
 
     byId("curves").hidden = !names.length && !(page.live && runs.length);
     byId("no-curves").hidden = own.length > 0 || !page.live;

@@ -105,13 +105,14 @@ function showPartitions({ runs }) {
 }
 
 function showCode({ runs }) {
-  section("code", "Saved traffic", null, runs.map((run) => codeOf(run, runs.length > 1)));
+  section("code", "Saved traffic", resumeNote(runs), runs.map((run) => codeOf(run, runs.length > 1)));
 }
 
 function showStalls({ runs }) {
   byId("left-out-legend").hidden = !runs.some((run) => run.leftOut.size > 0);
   byId("stall-legend").hidden = !runs.some((run) => run.timeShares()?.slice(AWAY + 1).some(Boolean));
-  section("stalls", "Stalls", runs.some((run) => run.stalls.length > STALLS_SHOWN) && `The last ${STALLS_SHOWN}`,
+  const notes = [resumeNote(runs), runs.some((run) => run.stalls.length > STALLS_SHOWN) && `The last ${STALLS_SHOWN}`];
+  section("stalls", "Stalls", notes.filter(Boolean).join(" · "),
     runs.map((run) => run.stalls.length > 0 && stallsOf(run, runs.length > 1)));
 }
 
@@ -127,14 +128,15 @@ function showTime({ runs }) {
     el("div.ends", runName(run), el("span.note", WORKER_STATE_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
     timeBar(shares), advice(run));
   const known = runs.filter((run) => run.timeShares());
-  section("time", "Time breakdown", null, known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));
+  const isSimulated = runs.some((run) => isNumber(run.summary?.wait_share_mean));
+  section("time", "Time breakdown", isSimulated ? "Away includes the time without a batch to compute" : resumeNote(runs), known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));
 }
 
 function checkpointNote(run, isLive) {
   const { checkpoints, checkpoint_age_seconds: age } = run.status;
   if (isLive && isNumber(age)) return `Last checkpoint ${durationText(Math.round(age + run.staleSeconds))} ago`;
   if (isLive) return checkpoints === 0 && "No checkpoint yet";
-  return checkpoints > 0 && plural(checkpoints, "checkpoint");
+  return checkpoints > 0 && `${plural(checkpoints, "checkpoint")}${run.figures.is_resumed ? " since the resume" : ""}`;
 }
 
 function showEvents({ runs, live }) {

@@ -47,7 +47,9 @@ class Machines {
     const counts = runs.map((run) => run.workers.length);
     const run = runs[this.chosen ?? counts.indexOf(largest(counts))];
     const tab = (each, chosen) => el("button", { "aria-pressed": String(each === run), onclick: () => this.change({ chosen }) }, runName(each));
-    section("machines", "Machines", page.runs.length > 1 && el("span.group", { role: "group", "aria-label": "Run" }, runs.map(tab)), run && this.table(run),
+    const tabs = page.runs.length > 1 && el("span.group", { role: "group", "aria-label": "Run" }, runs.map(tab));
+    section("machines", "Machines", tabs, run && this.table(run),
+      run?.figures.is_resumed && el("p.note", "The workers' totals count since the resume."),
       run?.status.servers_compute_on && el("p.note", sentence(`the servers compute on ${run.status.servers_compute_on}`)));
   }
 

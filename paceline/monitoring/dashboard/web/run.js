@@ -111,6 +111,14 @@ class Run {
     return sharesOf(this.status.time) ?? sharesOf(Object.fromEntries(WORKER_STATES.map(total)));
   }
 
+  // Returns the value of a metric in the results, and the model that it belongs to. A curve may end elsewhere.
+  result(metric) {
+    const { best, evaluated_version: evaluated, saved_version: saved } = this.summary ?? {};
+    if (metric === "loss") return { value: this.summary?.train_loss, note: best && "last model" };
+    if (metric !== "test_loss" && metric !== "test_accuracy") return {};
+    return { value: this.summary?.[metric], note: best ? "best model" : isNumber(saved) && evaluated !== saved && "not the saved model" };
+  }
+
   // Returns a field that the summary or the status has.
   field(name) {
     return this.summary?.[name] ?? this.status[name];
@@ -118,6 +126,9 @@ class Run {
 }
 
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
+
+// Returns the note of a section whose counts begin anew at a resume.
+const resumeNote = (runs) => runs.some((run) => run.figures.is_resumed) && (runs.length > 1 ? "Of a resumed run: since the resume" : "Since the resume");
 
 // Returns a bar that shows the shares of the states.
 function timeBar(shares) {

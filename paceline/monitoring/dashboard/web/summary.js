@@ -13,6 +13,9 @@ const MODE_NAMES = new Map([
 const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition", "holder", "majority"].includes(alert.kind);
 const isSilent = (run) => run.state.name === "overdue";
 
+// Of a simulation in which only some seeds have reached the target.
+const partlyAtTarget = ({ summary }) => summary?.partly_at_target && `target after ${durationText(summary.partly_at_target.seconds)} in ${summary.partly_at_target.seeds}`;
+
 function subtitle(run, seeds) {
   const { model, data, servers, seed, resumed } = run.summary ?? {};
   const present = run.workers.filter((worker) => worker.present !== false && worker.state !== "unknown").length;
@@ -36,7 +39,9 @@ function runSummary(run, page) {
   const { name: stateName, text: state, tone, calm: isCalm } = page.trouble && !hasEnded ? NO_CONNECTION : run.state;
   const isCurrent = !hasEnded && (stateName === "training" || tone !== "warn");
   const { seconds, own_seconds: ownSeconds, throughput, throughput_unit: unit, speedup, speedup_is_bound: isBound, waiting } = run.figures;
-  const target = isNumber(run.summary?.seconds_to_target) && `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}`;
+  const target = isNumber(run.summary?.seconds_to_target)
+    ? `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}` : partlyAtTarget(run);
+  const earlyStop = run.field("early_stop");
   const time = run.field("time");
   const reason = run.field("reason");
   // The reason describes the lasting plan, and the mode may differ from it during a stall.
@@ -53,10 +58,11 @@ function runSummary(run, page) {
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
         : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),
-      hasEnded ? figure("Training time", durationText(seconds), isNumber(ownSeconds) ? `${durationText(ownSeconds)} since the resume` : target)
+      hasEnded ? figure("Training time", durationText(seconds), isNumber(ownSeconds) ? `${durationText(ownSeconds)} since the resume` : run.figures.lacks_earlier ? "since the resume" : target)
         : figure("ETA", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
       (hasEnded || isCurrent) && isNumber(throughput) ? figure("Throughput", numberText(throughput, 3), `${unit}/s`) : figure("Throughput", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
+    Boolean(earlyStop) && el("p.choice", el("span.chip.good", "Early stop"), el("span", sentence(earlyStop))),
     reason && el("p.choice", chips, el("span", sentence(reason))),
     Boolean(time?.text) && el("p.choice", el("span.chip", "Time"), el("span", sentence(time.text))),
     Boolean(verdict) && el("p.choice", el(isBound ? "span.chip.warn" : "span.chip", verdict),
@@ -83,7 +89,7 @@ function comparisonSummary(page) {
     return el("div.figure",
       el("div.label", runName(run), winners.includes(i) && el("span.chip.good", winners.length > 1 ? "tie" : "fastest")),
       bigValue(measure.text(value)),
-      el("div.note", (!isNumber(value) && measure.missing) || measure.note),
+      el("div.note", (!isNumber(value) && measure.missing && (partlyAtTarget(run) ?? measure.missing)) || measure.note),
       shares && timeBar(shares),
       isNumber(run.figures.waiting) && el("div.note", `waits ${percentText(run.figures.waiting)} of the time`));
   };
