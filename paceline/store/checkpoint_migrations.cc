@@ -13,7 +13,7 @@ const StoredFormat<nlohmann::json>& checkpoint_format() {
           [](nlohmann::json&) {},  // 2: the script's state has the backlogs of its averages.
           [](nlohmann::json&) {},  // 3: a schema may have a version and dates.
           [](nlohmann::json&) {},  // 4: a schema may have version 3.
-          [](nlohmann::json&) {},  // 5: the script's state has the variables of its loop.
+          [](nlohmann::json&) {},  // 5: a state has the loop's variables, a schema version 4.
       }};
   return kFormat;
 }

@@ -119,6 +119,21 @@ def test_a_long_tail_and_a_counter_explain_their_targets():
         assert r2(predictions("t.csv")["y"], y) > 0.97
 
 
+def test_integers_may_be_codes_or_quantities_and_the_guides_script_reads_both():
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame({"shop": rng.integers(30, size=1500), "year": rng.integers(2010, 2026, 1500)})
+    table["y"] = rng.normal(size=30)[table["shop"]] + (table["year"] - 2010) / 4
+    table[table["year"] < 2025].to_csv("t.csv", index=False)
+    done = paceline("train", "--data", "t.csv", "--target", "y", "-np", "2", "--sync", "bsp")
+    assert re.search(r"\n  shop +number and 30 categories", done.stderr)
+
+    new = table[table["year"] == 2025]
+    new.assign(shop=new["shop"].map("{:03}".format), year=2025.0).to_csv("new.csv", index=False)
+    predicted = predictions("new.csv")["y"]
+    assert r2(predicted, new["y"]) > 0.9
+    np.testing.assert_allclose(predicted, predictions_of_the_guide(), atol=1e-4)
+
+
 def test_each_label_is_predicted_and_none_is_a_formula():
     written = {"NA": "NA", "=1+1": "'=1+1", "@A1": "'@A1", "-1+2": "'-1+2", "-5": "-5", "a;=1": '"a;=1"'}
     pd.DataFrame({"x": list("abcdef") * 50, "=y": list(written) * 50}).to_csv("t.csv", index=False)

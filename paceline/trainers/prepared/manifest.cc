@@ -25,6 +25,7 @@ const store::StoredFormat<Json>& manifest_format() {
       .migrations = {
           [](Json&) {},  // 3: a schema may have a version and dates.
           [](Json&) {},  // 4: a schema may have version 3.
+          [](Json&) {},  // 5: a schema may have version 4.
       }};
   return kFormat;
 }

@@ -22,7 +22,7 @@ namespace {
 namespace fs = std::filesystem;
 
 // Raise it when the same input gives other files, so that no run reuses the old ones.
-constexpr int kConversionVersion = 5;
+constexpr int kConversionVersion = 6;
 
 Result<PreparedData> open_prepared(const fs::path& folder) {
   auto data = find_parts(folder);

@@ -291,6 +291,69 @@ TEST_F(Prepare, KeepsEachCategoryThatRepeats) {
   EXPECT_EQ(note(data, "x"), "300 categories");
 }
 
+TEST_F(Prepare, FewIntegersAreANumberAndCategories) {
+  spec_.data.validation_path = write("v.csv", "x,y\n20,0\n020,0\n20.0,0\n15,0\n99,0\n,0\nn.a.,0\n");
+  const PreparedData data =
+      load(table("x,y", 30, [](int i) { return cat(10 + 10 * (i % 3), ",", i % 3 % 2); }));
+  const Schema& schema = data.manifest.schema;
+  EXPECT_EQ(parse_schema(to_json(schema).dump()), schema);
+  std::vector<std::string> seen;
+  for (const std::vector<float>& row : samples(data, data.manifest.validation)) {
+    ASSERT_EQ(row.size(), 5U);
+    seen.push_back(cat(std::lround(schema.features[0].restored(row[0])), " ", std::lround(row[1]),
+                       std::lround(row[2]), std::lround(row[3])));
+  }
+  // 99 is clipped. A cell without a number gets the mean, and no category.
+  EXPECT_THAT(seen,
+              ElementsAre("20 010", "20 010", "20 010", "15 100", "70 001", "20 000", "20 000"));
+  EXPECT_EQ(note(data, "x"),
+            "number and 3 categories; in the validation data, 1 missing and imputed; 1 non-numeric "
+            "cell imputed, such as 'n.a.' at v.csv:8; 1 outlier clipped, such as '99' at v.csv:6; "
+            "in the validation data, 2 rare or unseen values in the nearest category");
+
+  Schema earlier = schema;
+  earlier.features.pop_back();
+  earlier.version = 3;
+  spec_.data.schema = to_json(earlier).dump();
+  EXPECT_EQ(prepared().value().manifest.schema, earlier);
+}
+
+TEST_F(Prepare, IntegersGetCategoriesOnlyIfTheRowsShowTheirEffect) {
+  spec_.data.validation = 0;
+  Rng rng(1);
+  // The effects and the noise are uniform from 0 to 100.
+  const auto fate_of = [&](int rows, int integers, bool is_code, bool has_classes = false) {
+    std::vector<int> effects;
+    for (int i = 0; i < integers; ++i)
+      effects.push_back(is_code ? static_cast<int>(rng.below(100)) : 100 * i / integers);
+    const Line line = [&](int i) {
+      const int x = i * integers / rows;
+      const int y = effects[static_cast<std::size_t>(x)] + static_cast<int>(rng.below(100));
+      return cat(x, ",", has_classes ? cat("class ", y / 50) : cat(y + 0.5));
+    };
+    return note(load(table("x,y", rows, line)), "x");
+  };
+  for (const bool has_classes : {false, true}) {
+    for (const int integers : {12, 40, 300}) {
+      EXPECT_EQ(fate_of(6000, integers, true, has_classes),
+                cat("number and ", integers, " categories"));
+      EXPECT_EQ(fate_of(6000, integers, false, has_classes), "number");
+    }
+  }
+  const Line rare_and_noisy = [&](int i) {
+    return i < 5000 ? cat(i % 10, ",0") : cat(10 + i % 300, ",", rng.below(2));
+  };
+  EXPECT_EQ(note(load(table("x,y", 6500, rare_and_noisy)), "x").find("categories"),
+            std::string::npos);
+  EXPECT_EQ(fate_of(60'000, 40, true), "number and 40 categories") << "more rows than the sample";
+  EXPECT_EQ(fate_of(400, 40, true), "number and 40 categories");
+  EXPECT_EQ(fate_of(399, 40, true), "number");
+  spec_.data.max_categories = 39;
+  EXPECT_EQ(fate_of(2000, 40, true), "number");
+  spec_.data.numeric = "x";
+  EXPECT_EQ(fate_of(2000, 30, true), "number");
+}
+
 TEST_F(Prepare, ADateGivesItsTimeItsSeasonAndItsWeekday) {
   spec_.data.validation_path = write("v.csv", "x,y\n29.01.2024,0\n");
   const PreparedData data =

@@ -62,8 +62,8 @@ TableProfile::TableProfile(const store::RunSpec::Data& data, const RowReader& ro
     ColumnType type = ColumnType::Auto;
     if (numeric.contains(i)) type = ColumnType::Numeric;
     if (categorical.contains(i)) type = ColumnType::Categorical;
-    features_.push_back(
-        {i, FeatureProfile({name, i}, type, options), DateEffects(schema_.columns)});
+    features_.push_back({i, FeatureProfile({name, i}, type, options), DateEffects(schema_.columns),
+                         IntegerCategories(schema_.columns)});
   }
 }
 
@@ -82,11 +82,15 @@ void TableProfile::add(const ChainedRows& rows, const RowReader& targets, std::s
   if (!input.is_validation) sequence_.add(targets, position, target);
   if (split != Split::Train || target.kind == Cell::Kind::Missing) return;
   const bool is_number = target.kind == Cell::Kind::Number;
-  for (auto& [column, profile, date_effects] : features_) {
+  for (auto& [column, profile, date_effects, integers] : features_) {
     const std::uint64_t dates = profile.times().count();
+    const std::uint64_t numbers = profile.numbers().count();
     profile.add(rows, cells_);
-    if (profile.times().count() > dates && (is_number || target_.has_names()))
+    if (!is_number && !target_.has_names()) continue;
+    if (profile.times().count() > dates)
       date_effects.add({rows.date(column).value_or(0), target.number, sequence_.last_class()});
+    if (profile.numbers().count() > numbers && profile.numbers().has_only_integers())
+      integers.add({rows.number(column).value_or(0), target.number, sequence_.last_class()});
   }
 }
 
@@ -94,7 +98,7 @@ void TableProfile::add(const ChainedRows& rows, const RowReader& targets, std::s
 std::vector<Decision> TableProfile::decide_features(bool is_regression) const {
   std::vector<Decision> decisions;
   bool has_time = false;
-  for (const auto& [position, profile, date_effects] : features_) {
+  for (const auto& [position, profile, date_effects, integers] : features_) {
     std::vector<Column>& features = decisions.emplace_back(profile.decide()).features;
     if (features.empty() || features.front().date_part != DatePart::Time) continue;
     if (!has_time) has_time = features.front().orders_rows = are_in_order(profile.times());
@@ -115,7 +119,30 @@ std::vector<Decision> TableProfile::decide_features(bool is_regression) const {
       decisions[i] = profile.left_out("a row counter (--numeric keeps it)");
     }
   }
+  add_integer_categories(decisions, is_regression);
   return decisions;
+}
+
+void TableProfile::add_integer_categories(std::span<Decision> decisions, bool is_regression) const {
+  constexpr std::size_t kMaxAddedInputs = 2000;  // Each input slows down every step.
+  std::size_t room = kMaxColumns;
+  for (const Decision& decision : decisions) {
+    for (const Column& feature : decision.features) room -= std::min(room, feature.inputs());
+  }
+  room = std::min(room, kMaxAddedInputs);
+  for (std::size_t i = 0; i < features_.size(); ++i) {
+    const auto& [position, profile, date_effects, integers] = features_[i];
+    auto& [features, note] = decisions[i];
+    if (profile.type() != ColumnType::Auto || !is_plain_number(decisions[i])) continue;
+    // No later row repeats a value of the table's time.
+    if (!profile.numbers().has_only_integers() || features.front().orders_rows) continue;
+    std::vector<double> selected =
+        integers.select(std::min<std::size_t>(room, data_.max_categories), is_regression);
+    if (selected.empty()) continue;
+    room -= selected.size();
+    note.text += cat(" and ", selected.size(), " categories");
+    features.push_back({.name = note.column, .index = position, .integers = std::move(selected)});
+  }
 }
 
 Status TableProfile::check_markers(const Schema& schema,

@@ -12,6 +12,7 @@
 #include "paceline/trainers/prepared/date_effects.h"
 #include "paceline/trainers/prepared/row_counter.h"
 #include "paceline/trainers/prepared/totals_row.h"
+#include "paceline/trainers/tabular/integer_categories.h"
 
 namespace paceline::trainers {
 
@@ -36,9 +37,12 @@ class TableProfile {
     std::size_t position;
     FeatureProfile profile;
     DateEffects date_effects;
+    IntegerCategories integers;
   };
 
   std::vector<FeatureProfile::Decision> decide_features(bool is_regression) const;
+  void add_integer_categories(std::span<FeatureProfile::Decision> decisions,
+                              bool is_regression) const;
   Status check_markers(const Schema& schema,
                        std::span<const FeatureProfile::Decision> decisions) const;
 

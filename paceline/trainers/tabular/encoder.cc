@@ -41,6 +41,16 @@ std::vector<std::string> names_of(std::span<const Column> columns) {
   return names;
 }
 
+// A new year or a rare age resembles its neighbour. Without any category it would lose a part of
+// its effect. A tie goes to the lower integer.
+std::size_t nearest_integer(std::span<const double> integers, double number) {
+  auto found = std::ranges::lower_bound(integers, number);
+  if (found == integers.end() ||
+      (found != integers.begin() && number - *(found - 1) <= *found - number))
+    --found;
+  return static_cast<std::size_t>(found - integers.begin());
+}
+
 }  // namespace
 
 CsvHints csv_hints(const Schema& schema) {
@@ -115,6 +125,12 @@ Cell RowEncoder::read_cell(const RowReader& rows, const Feature& feature) const 
 float RowEncoder::code_of(const RowReader& rows, Feature& feature) const {
   const Column& column = *feature.column;
   const Cell cell = read_cell(rows, feature);
+  if (!column.integers.empty()) {
+    if (cell.kind != Cell::Kind::Number) return NAN;  // The column's number reports this cell.
+    const std::size_t index = nearest_integer(column.integers, cell.number);
+    if (column.integers[index] != cell.number) feature.unknown.add(rows, feature.position);
+    return static_cast<float>(index);
+  }
   if (cell.kind == Cell::Kind::Missing) ++feature.missing;
   if (column.is_categorical()) {
     const auto found = feature.codes.find(column.date_part && cell.kind == Cell::Kind::Number
@@ -158,7 +174,8 @@ std::vector<ColumnNote> RowEncoder::notes() const {
           cat(counted(unknown.count, column->date_part ? "invalid date" : "non-numeric cell"),
               " imputed, such as ", unknown.example));
     } else if (unknown.count > 0) {
-      parts.push_back(counted(unknown.count, "rare or unseen value"));
+      parts.push_back(cat(counted(unknown.count, "rare or unseen value"),
+                          column->integers.empty() ? "" : " in the nearest category"));
     }
     if (clipped.count > 0)
       parts.push_back(
@@ -226,7 +243,7 @@ void expand(std::span<const Column> features, const float* codes, float* inputs)
   for (const Column& column : features) {
     const float code = *codes++;
     if (column.is_categorical()) {
-      const std::size_t count = column.categories.size();
+      const std::size_t count = column.inputs();
       std::fill_n(inputs, count, 0.0F);
       if (code >= 0 && code < static_cast<float>(count)) inputs[static_cast<std::size_t>(code)] = 1;
       inputs += count;

@@ -15,7 +15,7 @@
 namespace paceline::trainers {
 
 inline constexpr std::size_t kMaxColumns = 1U << 16U;
-inline constexpr std::size_t kSchemaVersion = 3;
+inline constexpr std::size_t kSchemaVersion = 4;
 
 // The reader guesses each unset member from the file's first lines.
 struct CsvFormat {

@@ -18,6 +18,10 @@ Json column_json(const Column& column) {
   Json json{{"name", column.name}, {"index", column.index}};
   if (column.date_part)
     json["date_part"] = kDateParts.at(static_cast<std::size_t>(*column.date_part));
+  if (!column.integers.empty()) {
+    json["integers"] = column.integers;
+    return json;
+  }
   if (column.is_categorical()) {
     json["categories"] = column.categories;
     return json;
@@ -42,6 +46,10 @@ Column column_of(const Json& json) {
   if (json.contains("date_part")) {
     const auto* part = std::ranges::find(kDateParts, json.at("date_part").get<std::string>());
     column.date_part = static_cast<DatePart>(part - kDateParts.begin());
+  }
+  if (json.contains("integers")) {
+    json.at("integers").get_to(column.integers);
+    return column;
   }
   if (json.contains("categories")) {
     json.at("categories").get_to(column.categories);
@@ -108,7 +116,8 @@ bool is_usable(const Schema& schema) {
     return c.scale > 0 && c.low <= c.high && c.date_part <= DatePart::FromSix;
   };
   const auto has_wrong_categories = [](const Column& c) {
-    return c.date_part && c.is_categorical() && c.date_part != DatePart::Weekday;
+    return !std::ranges::is_sorted(c.integers) ||
+           (c.date_part && c.is_categorical() && c.date_part != DatePart::Weekday);
   };
   if (std::ranges::any_of(schema.features, has_wrong_categories)) return false;
   if (schema.version == 0 || schema.version > kSchemaVersion) return false;

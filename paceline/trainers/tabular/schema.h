@@ -31,14 +31,17 @@ struct Column {
 
   // Each category has one input (one-hot encoding). All are 0 for a rare or unseen value.
   std::vector<std::string> categories = {};
+  // A column with few integers gives its number, and then a feature with the same name and index
+  // that has these categories, in ascending order. A number sets the input of the nearest one.
+  std::vector<double> integers = {};
 
   // A column of dates gives several features in a row, which have the same name and index.
   std::optional<DatePart> date_part = {};
   bool orders_rows = false;  // The table is a time series, and this feature is its time.
 
-  bool is_categorical() const { return !categories.empty(); }
+  bool is_categorical() const { return !categories.empty() || !integers.empty(); }
   std::size_t inputs() const {
-    return is_categorical() ? categories.size() : marks_missing ? 2 : 1;
+    return is_categorical() ? categories.size() + integers.size() : marks_missing ? 2 : 1;
   }
   float standardized(double value) const;
   double restored(float value) const { return value * scale + mean; }
@@ -73,7 +76,8 @@ struct Schema {
   std::vector<std::string> missing;  // Texts that mark a missing value.
 
   // A model needs its cells as its version has read them. Version 1 knows no title and no typeset
-  // numbers. Version 2 reads "68" as 2068, and knows fewer forms of the time of day.
+  // numbers. Version 2 reads "68" as 2068, and knows fewer forms of the time of day. Version 3
+  // has no Column::integers.
   std::size_t version = kSchemaVersion;
 
   bool is_regression() const { return labels.empty(); }
