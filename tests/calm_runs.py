@@ -38,7 +38,7 @@ DELAYS = (
 )
 # These may have many consequences, so the run is not calm.
 TROUBLES = (
-    r"(reason|doubt|alerts): ",
+    r"(reason|doubt|alerts|lost): ",
     r".*(sharing|slicing) has changed ",
     r".*(is lost|is out|is back|is still working|has failed)",
     r".*(not answer|cannot be reached|no longer responds|trying again)",

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
@@ -110,6 +111,16 @@ std::string shares_text(const core::RunStats& stats) {
 void add_line(std::vector<std::string>& lines, const char* label, const std::string& words) {
   constexpr std::size_t kLabelWidth = 10;
   if (!words.empty()) lines.push_back(padded(label, kLabelWidth) + words);
+}
+
+// Names each worker that has failed or was lost, with its last reason.
+void add_failure_lines(std::vector<std::string>& lines, const core::RunStats& stats) {
+  std::map<std::uint32_t, std::string> reasons;
+  for (const core::Failure& failure : stats.failures) {
+    if (failure.node.role == Role::Worker) reasons[failure.node.index] = failure.text;
+  }
+  for (const auto& [rank, reason] : reasons)
+    add_line(lines, "lost:", printable(cat("worker ", rank, ": ", reason)));
 }
 
 // A reason that follows from the way of training, such as merging, is expected. It continues the
@@ -224,6 +235,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   add_line(lines, "hosts:", lost_hosts_text(training));
   if (!stats.alerts.empty())
     add_line(lines, "alerts:", cat("`paceline status` lists ", stats.alerts.size()));
+  add_failure_lines(lines, stats);
   if (found.verdict && (stats.lockstep || config.is_script()))
     add_verdict_lines(lines, found, stats);
   add_line(lines, "model:", model);

@@ -413,6 +413,16 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithSixLinesAtMost) {
               testing::Contains("verdict:  different from one machine; why"));
 }
 
+TEST(SummaryTest, NamesEachLostWorkerWithItsLastReason) {
+  core::RunStats stats = ended();
+  stats.failures.push_back({.node = worker_node(WorkerId{1}), .text = "AssertionError"});
+  stats.failures.push_back({.node = worker_node(WorkerId{0}), .text = "killed"});
+  std::vector<std::string> lines = closing_lines(demo(), stats, "m");
+  std::erase_if(lines, [](const std::string& line) { return !line.starts_with("lost:"); });
+  EXPECT_THAT(lines, testing::ElementsAre("lost:     worker 0: killed",
+                                          "lost:     worker 1: AssertionError"));
+}
+
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {
   std::string folder = testing::TempDir() + "summary-XXXXXX";
   const store::RunFolder run{mkdtemp(folder.data())};
