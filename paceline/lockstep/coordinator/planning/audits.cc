@@ -120,9 +120,12 @@ std::vector<protocol::Finding> Audits::apply(audit::AuditDecision decision) {
 
 // ---- when ----
 
+// A script that keeps its steps whole gets no further audit, in which another worker would train.
 bool Audits::can_compare() const {
-  return job_.script.auditing.is_possible &&
-         run_.progress.rule().audit_result < protocol::AuditResult::Differs;
+  const protocol::PartRule& rule = run_.progress.rule();
+  const bool stays_whole = rule.multiple > 1 && rule.multiple >= job_.script.global_batch;
+  return job_.script.auditing.is_possible && !stays_whole &&
+         rule.audit_result < protocol::AuditResult::Differs;
 }
 
 // The reference worker's first step includes the warm-up, so only a second whole step shows the

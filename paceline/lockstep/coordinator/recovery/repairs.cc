@@ -39,9 +39,11 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
 bool Repairs::undo_stray_update(const ClosedRound& closed) {
   const DriftCheck::Comparison& comparison = closed.comparison;
   const auto is_stray = [](const auto& entry) { return !entry.second.is_rounding(); };
-  if (!comparison.has_unequal_norms && std::ranges::none_of(comparison.drift, is_stray))
+  if (!comparison.corrupt && !comparison.has_unequal_norms &&
+      std::ranges::none_of(comparison.drift, is_stray))
     return false;
-  if (!closed.reference || comparison.corrupt || !closed.parts.contains(*closed.reference))
+  if (!closed.reference || comparison.corrupt == closed.reference ||
+      !closed.parts.contains(*closed.reference))
     return false;
   for (const auto& [worker, positions] : closed.parts) {
     if (worker != closed.reference && run_.roster.find(worker))
