@@ -169,6 +169,11 @@ def on_gradient(tensor: torch.Tensor, hook: Callable[[torch.Tensor], None]) -> t
     return cast("torch.utils.hooks.RemovableHandle", tensor.register_hook(marked))
 
 
+def gradient_hooks(tensor: torch.Tensor) -> list[list[Callable[..., Any]]]:
+    """Returns the hooks of `register_hook`, and those of `register_post_accumulate_grad_hook`."""
+    return [list((hooks or {}).values()) for hooks in (tensor._backward_hooks, tensor._post_accumulate_grad_hooks)]
+
+
 @contextlib.contextmanager
 def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], torch.Tensor]) -> Iterator[None]:
     """Passes each gradient through `hook` on its way into `.grad`.

@@ -28,7 +28,7 @@ import torch
 from paceline import _copies
 from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.counted_steps import CountedStepLoop
-from paceline._adapters.loops import LoaderLoop, OwnDataLoop
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop, follow_other_loader
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop, shares_micro_batches
 from paceline._agreement import data_set
@@ -298,6 +298,9 @@ def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
         raise InvalidArgument("paceline.prepare() got no model", fix)
     if source := sources.choose(loaders[0]) if loaders else None:
         _script.loop = _share_loader(source, accumulation)
+        for other in loaders[1:]:
+            if type(other) is torch.utils.data.DataLoader:
+                follow_other_loader(session, other)
     elif not session.components.optimizers:
         if loaders:
             raise InvalidArgument("the workers cannot share this loader, and paceline.prepare() got no optimizer", fix)
@@ -658,10 +661,7 @@ def epoch_loss(alone: float | torch.Tensor) -> float:
     0.25
     """
     mean = current().loss_report.mean() if in_run() and current().has_joined else None
-    if mean is None:
-        return float(alone)
-    current().loss_report.own_sums.note_replaced()
-    return mean
+    return float(alone) if mean is None else mean
 
 
 def save(obj: object, path: str | os.PathLike[str]) -> None:

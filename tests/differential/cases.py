@@ -7,6 +7,7 @@ import random
 
 import jinja2
 
+STOPPED_HABITS = ["clamp_hook", "sample_limit", "sample_schedule", "pieces", "cycled", "drifting"]
 CHOICES = {
     "loop": ["plain", "declared", "torchrun", "accelerate", "trainer", "lightning"],
     "sampler": ["shuffle", "weighted", "distributed", "numpy", "reused", "stream", "curriculum"],
@@ -33,9 +34,11 @@ CHOICES = {
     ],
     "moment": ["in_epoch", "after_epoch"],
     "fleet": ["equal", "slow_main", "three"],
+    # `Case.own_habit` says which scripts can have them.
+    "habit": ["none", "mask_hook", "logged_count", "reset_iterator", *STOPPED_HABITS],
 }
 # With these choices, shared steps cannot give the result of one machine. The run must notice that.
-HAZARDS = {"curriculum", "padding", "augmented", "contrastive"}
+HAZARDS = {"curriculum", "padding", "augmented", "contrastive", *STOPPED_HABITS}
 HEALTHY_CHOICES = {name: [value for value in values if value not in HAZARDS] for name, values in CHOICES.items()}
 
 STEP_SAMPLES = 24
@@ -74,13 +77,24 @@ class Case:
     day: str = "calm"
     moment: str = "in_epoch"
     fleet: str = "equal"
+    habit: str = "none"
 
     def __str__(self):
         return " ".join(f"{name}={value}" for name, value in vars(self).items())
 
     @property
     def is_healthy(self):
-        return HAZARDS.isdisjoint(vars(self).values())
+        return HAZARDS.isdisjoint((vars(self) | {"habit": self.own_habit}).values())
+
+    @property
+    def own_habit(self):
+        """A framework has no loop of the script. Only some loops can take their batches from another source."""
+        if self.habit in ("reset_iterator", "drifting", "cycled"):
+            is_simple = self.loop in ("plain", "torchrun") and self.day == "calm" and self.sampler != "curriculum"
+            return self.habit if is_simple else "none"
+        if self.habit == "sample_schedule" and self.schedule != "constant":
+            return "none"
+        return self.habit if self.has_own_loop or self.habit.endswith("_hook") else "none"
 
     @property
     def has_own_loop(self):
@@ -152,7 +166,13 @@ class Case:
     def script(self, epochs=4, boost=1):
         template = TEMPLATES.get_template(f"{'own_loop' if self.has_own_loop else self.loop}.py.jinja")
         return template.render(
-            vars(self), case=self, epochs=epochs, boost=boost, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS
+            vars(self),
+            habit=self.own_habit,
+            case=self,
+            epochs=epochs,
+            boost=boost,
+            step_samples=STEP_SAMPLES,
+            epoch_steps=EPOCH_STEPS,
         )
 
 

@@ -29,6 +29,9 @@ def errors(case, alone, shared):
     """Returns a sentence for each broken rule. These rules hold however late any process is."""
     if alone.exit_codes != [0] or not alone.updates:
         return [f"the script fails under plain Python:\n{alone.output}"]
+    if case.own_habit == "cycled":  # The run must refuse the first step of the second epoch.
+        is_refused = "for 0 batches of the run" in shared.output and shared.updates[-1]["step"] <= EPOCH_STEPS
+        return [] if is_refused else ["the run has let the script step without a batch"]
     if shared.exit_codes != ([130, 0] if case.resumes and shared.has_had_fault else [0]):
         return [f"the run has ended with the exit codes {shared.exit_codes}"]
     check = _check_new_rate if case.day == "resume_new_rate" else _check_result

@@ -26,7 +26,16 @@ CASES = [
         day="kill_main",
         moment="after_epoch",
     ),
-    Case(3, "plain", sampler="reused", loss="self_labels", schedule="one_cycle", saving="open_file", fleet="three"),
+    Case(
+        3,
+        "plain",
+        sampler="reused",
+        loss="self_labels",
+        schedule="one_cycle",
+        saving="open_file",
+        fleet="three",
+        habit="mask_hook",
+    ),
     Case(
         4,
         "accelerate",
@@ -35,6 +44,7 @@ CASES = [
         schedule="one_cycle",
         evaluation="by_epoch",
         fleet="slow_main",
+        habit="logged_count",
     ),
     # It stops at a step with a log.
     Case(12, "trainer", **EARLY_STOP, collation="masked", loss="ignored_labels", day="resume"),

@@ -96,7 +96,8 @@ while not os.path.exists("failed"):
 """
     write(tmp_path, after=after)
     done, summary = run(tmp_path, [*LOCKSTEP, "--set", "cluster.restarts=0"])
-    assert done.returncode == 0 and done.stderr.count("OSError: no room") == 1, done.stderr
+    assert done.returncode == 0 and done.stderr.count("failed on worker 1") == 1, done.stderr
+    assert re.search("lost: +worker 1: .*OSError: no room", done.stderr), done.stderr
     assert [(failure["rank"], "OSError: no room" in failure["text"]) for failure in summary["failures"]] == [(1, True)]
 
 

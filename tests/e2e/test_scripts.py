@@ -636,10 +636,9 @@ steps = 0
 for epoch in range(3):
     for ids in loader:
         optimizer.zero_grad()
-        torch.nn.functional.cross_entropy(model(x[ids]), y[ids]).backward()
         steps += 1
-        if paceline.rank() == 1 and steps == 6:
-            model.weight.grad.normal_().mul_(1e9)
+        damage = 1e9 if paceline.rank() == 1 and steps == 6 else 1
+        (damage * torch.nn.functional.cross_entropy(model(x[ids]), y[ids])).backward()
         optimizer.step()
 print(torch.nn.functional.cross_entropy(model(x), y).item())
 """

@@ -248,3 +248,27 @@ for epoch in paceline.epochs(15):
 def test_an_audit_passes_if_every_second_step_is_short(tmp_path):
     _, summary, _ = run(tmp_path, FIVE_SAMPLES, "-n", 2, "--step-floor-ms", "90,90", engine=())
     assert summary["audits"]["passed"] > 0 and summary["audits"]["failed"] == 0
+
+
+HABITS = """
+import torch, paceline
+
+torch.manual_seed(0)
+model, loader = torch.nn.Linear(4, 4), torch.utils.data.DataLoader(torch.randn(160, 4), batch_size=16)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.02)
+paceline.prepare(model, optimizer, loader)
+seen = 0
+for x in loader:
+    optimizer.zero_grad()
+    ((model(x) - x).square().mean() * (1 + seen / 16)).backward()
+    optimizer.step()
+    seen += len(x)
+    if seen >= 96:
+        break
+"""
+
+
+def test_no_other_worker_trains_a_step_of_a_loop_that_compares_its_count_of_samples(tmp_path):
+    _, summary, weights = run(tmp_path, HABITS, "-n", 2, engine=FORCE_SHARING)
+    torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
+    assert (summary["batches"], summary["verdict"], summary["share"]) == (6, "same", [1, 0])

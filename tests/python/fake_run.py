@@ -318,10 +318,10 @@ class FakeBackend:
     def share_decisions(self):
         self.run.decisions = self.replica.decisions
 
-    def share_variables(self, stored):
+    def share_notes(self, stored):
         self.run.variables = states.pack(stored)
 
-    def take_variables(self):
+    def take_notes(self):
         return self.run.variables and states.load(states.unpack(self.run.variables))
 
     def report(self, effect, kind, text, number=0):
@@ -428,10 +428,10 @@ class SparseBackend:
     def share_decisions(self):
         pass
 
-    def share_variables(self, stored):
+    def share_notes(self, stored):
         pass
 
-    def take_variables(self):
+    def take_notes(self):
         return None
 
     def share_inputs(self, checksum):

@@ -409,9 +409,9 @@ def clamp_into_new_tensors(parameters, limit):
 
 
 @pytest.mark.parametrize("clip", [nn.utils.clip_grad_norm_, clamp_into_new_tensors])
-def test_clipping_inside_a_window_is_unchecked(clip):
+def test_clipping_inside_a_window_is_stopped(clip):
     run, _ = audit(accumulation=2, backward=lambda loss, model: (loss.backward(), clip(model.parameters(), 0.1)))
-    assert (Effect.UNCHECKED, "early_clipping") in run.findings
+    assert (Effect.MULTIPLE, "early_clipping") in run.findings
 
 
 class BiasedAttention(nn.Module):

@@ -217,22 +217,15 @@ def test_samples_that_cannot_be_trained_are_reported(monkeypatch):
     assert not old.window(3) and old.has_lost_samples
 
 
-def test_workers_with_other_batches_state_other_facts_and_digests():
+def test_workers_with_other_batches_state_other_facts_and_checksums():
     def state(first):
         order = opened([torch.arange(first, first + 4)])
-        return [fact.numbers for fact in facts.of_stream(order) if fact.is_decisive], order.digest(0)
+        return [fact.numbers for fact in facts.of_stream(order) if fact.is_decisive], order.checksums
 
     assert state(0) == state(0) and all(one != other for one, other in zip(state(0), state(4)))
 
 
-def reads_ahead(model, optimizer, batches):
-    loss = model(next(batches)["inputs"]).mean()
-    next(batches)
-    loss.backward()
-
-
 MISTAKES = {
-    "takes a second batch before": reads_ahead,
     "has taken no batch from the object": lambda model, optimizer, batches: optimizer.step(),
     "takes values by send": lambda model, optimizer, batches: batches.send(1),
     "cannot tell where an epoch": lambda model, optimizer, batches: list(paceline.epochs(2)),

@@ -16,6 +16,7 @@ from paceline._data.draws import call_seeded
 from paceline._data.order import Order
 from paceline._data.prefetcher import is_prefetcher
 from paceline._data.reader import Reader
+from paceline.errors import InvalidArgument
 from torch.utils.data import DataLoader, DistributedSampler, IterableDataset
 
 
@@ -265,7 +266,7 @@ def test_a_framework_ends_an_epoch_at_the_estimated_length():
     assert FakeRun(lambda _: [8]).train(count_steps, 1) == [[5, 3, 5]]
 
 
-def test_a_prefetcher_that_prepare_has_not_seen_is_not_called_exact():
+def test_a_prefetcher_that_prepare_has_not_seen_is_refused():
     def script(session):
         model, loader = torch.nn.Linear(4, 1), Ahead(torch.ones(40, 4))
         session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
@@ -275,8 +276,8 @@ def test_a_prefetcher_that_prepare_has_not_seen_is_not_called_exact():
             model(batch).mean().backward()
             optimizer.step()
 
-    (run := FakeRun(lambda _: [8])).train(script, 1)
-    assert "prefetcher" in run.findings[Effect.DIFFERENCE, "outside_loop"]
+    with pytest.raises(InvalidArgument, match="prefetcher"):
+        FakeRun(lambda _: [8]).train(script, 1)
 
 
 @pytest.mark.parametrize("shuffle, draws", [(True, True), (True, False), (False, True)])

@@ -6,6 +6,7 @@ from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Assignment, Effect, Part
 from paceline._data.division import Division
+from paceline._step.watchers.diagnostics import advice_for
 from torch.utils.data import DataLoader
 
 
@@ -84,13 +85,12 @@ def test_a_short_batch_has_even_parts():
 @pytest.mark.parametrize(
     "size, error, is_advised", [(3, ValueError, True), (3, OSError, False), (8, ValueError, False)]
 )
-def test_only_an_error_that_a_part_may_cause_gets_advice(caplog, size, error, is_advised):
+def test_only_an_error_that_a_part_may_cause_gets_advice(size, error, is_advised):
     def script(session):
         next(iter(prepared(session)[-1]))
-        session.finish(error())
+        return advice_for(session.setup, session.step, error())
 
-    FakeRun(lambda step: [size]).train(script, 1)
-    assert ("--split-batches off" in caplog.text) == is_advised
+    assert ("--split-batches off" in FakeRun(lambda step: [size]).train(script, 1)[0]) == is_advised
 
 
 @pytest.mark.parametrize(("field", "expected"), [("needs_resend", []), ("vetoes_repeat", ["own_decision"])])

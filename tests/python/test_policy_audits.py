@@ -21,7 +21,7 @@ X = torch.randn(BATCH, 3, generator=torch.Generator().manual_seed(0))
 class Worker:
     """Gets the first half of each batch that it does not want to leave out. All batches have the same samples."""
 
-    def __init__(self, monkeypatch, steps=1, rank=1, may_count=False, code="", **options):
+    def __init__(self, monkeypatch, steps=1, rank=1, may_count=False, code="", accumulation=1, **options):
         torch.manual_seed(0)
         self.model = nn.Linear(3, 3)
         self.optimizer = torch.optim.SGD(self.model.parameters())
@@ -36,7 +36,7 @@ class Worker:
         self.session.add(self.model, self.optimizer)
         self.session.configure(depends_on_iteration_count=may_count, **options)
         self.loader = torch.utils.data.DataLoader(X.repeat(steps, 1), BATCH)
-        LoaderLoop(self.session, self.loader, 1)
+        LoaderLoop(self.session, self.loader, accumulation)
 
     def _report_audits(self, result, passed, tolerance, absence, refusal):
         self.reports.append((result, passed, refusal))
@@ -174,7 +174,7 @@ def test_micro_batches_get_an_audit_of_the_whole_batch(monkeypatch, is_refused):
         for micro in batch.split(6):
             (mean(worker.model, micro) * (1 / 3 if is_refused else len(micro) / len(batch))).backward()
         worker.optimizer.step()
-    assert [bool(refusal) for _, _, refusal in worker.reports] == [False, is_refused]
+    assert [bool(refusal) for _, _, refusal in worker.reports] == [is_refused]
 
 
 def test_a_later_audit_finds_a_term_that_begins_during_the_training(monkeypatch):

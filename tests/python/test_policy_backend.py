@@ -23,6 +23,7 @@ from paceline._state.schedule_end import stated_end
 from paceline._state.state import load_optimizer
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
+from paceline._step.watchers.whole_gradients import WholeGradients
 from paceline._worker import Answer, AuditResult, PolicyWorker
 from torch.nn.utils import clip_grad_norm_, clip_grad_value_
 from torch.optim import lr_scheduler
@@ -93,6 +94,7 @@ def connect(monkeypatch, positions, *objects, batch_size=1, rank=1):
     session.add(*objects)
     session.use_loader(torch.utils.data.DataLoader(range(10 * batch_size), batch_size))
     session.begin_epoch()
+    monkeypatch.setattr(WholeGradients, "on_edit", lambda _: servers.differences.append("changed_gradients"))
     return session, servers
 
 
@@ -195,6 +197,7 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     session, servers = connect(monkeypatch, [4, 5, 6, 11, 14, 20], model, optimizer, scheduler, batch_size=2)
     while window := session.next_window():
         session.begin_iteration(window.iterations[0])
+        (0 * model.weight.sum()).backward()
         if window.step != 7 and session.should_step():
             optimizer.step()
             scheduler.step()

@@ -82,7 +82,7 @@ def test_a_hook_may_clip_but_may_not_change_the_gradient_of_a_part(monkeypatch):
         return script
 
     assert train(lambda model: nn.utils.clip_grad_norm_(model.parameters(), 0.5)).servers.pushes[0][2] == 0.5
-    with pytest.raises(InvalidArgument, match="the step hook <lambda> changes gradients"):
+    with pytest.raises(InvalidArgument, match="changes its gradients after backward"):
         train(lambda model: model.bias.grad.data.sign_())
 
 

@@ -402,7 +402,7 @@ def test_a_loop_that_reads_its_share_without_training_hears_of_no_grad():
         return sum(map(len, loader))
 
     assert FakeRun(lambda _: [8]).train(script, 1) == [16]
-    with pytest.raises(InvalidArgument, match="without training"):
+    with pytest.raises(InvalidArgument, match=r"0 backward\(\) .*torch.no_grad"):
         FakeRun(shares).train(script, 2)
     (run := FakeRun(shares)).train(lambda session: script(session, epochs=1), 2)
     assert "torch.no_grad()" in run.findings[Effect.DIFFERENCE, "untrained_loop"]

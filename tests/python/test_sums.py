@@ -94,14 +94,6 @@ def test_cut_batches_give_the_same_loss(monkeypatch):
     assert run.train(lambda session: script(session, is_weighted=True), 2)[0] == alone
 
 
-@pytest.mark.parametrize("shares, named", [([2, 6], ["25%"]), ([8, 0], [])])
-def test_the_main_worker_names_its_share_once_if_its_sums_lack_samples(caplog, shares, named):
-    FakeRun(lambda _: shares).train(lambda session: script(session, samples=48), 2)
-    assert list(printed(caplog)) == [1, 2, 3]
-    assert re.findall(r"loss of epoch 1: .* own sums cover .*: (\d+%)", caplog.text) == named
-    assert caplog.text.count("own sums") == len(named)
-
-
 def test_the_loss_of_an_interrupted_epoch_names_its_steps(caplog):
     def interrupted(session):
         model, loader = torch.nn.Linear(3, 1), DataLoader(torch.ones(40, 3), 8)
@@ -142,33 +134,6 @@ def test_the_run_names_a_scheduler_that_gets_different_values(follows, is_compar
     assert found == ({(Effect.NOTE, kind), (Effect.UNCHECKED, kind)} if kind else set())
 
 
-READS = {
-    "item": lambda loss, number: loss.item(),
-    "float": lambda loss, number: float(loss),
-    "detach": lambda loss, number: loss.detach() * 8,
-    "now and then": lambda loss, number: number % 4 or loss.item(),
-    "never": lambda loss, number: None,
-}
-
-
-@pytest.mark.filterwarnings("ignore:Converting a tensor with requires_grad")
-@pytest.mark.parametrize(
-    "read, later, is_unchecked",
-    [*((read, [8, 0], read in ("item", "float", "detach")) for read in READS), ("item", [6, 2], False)],
-)
-def test_a_share_that_jumps_leaves_a_loop_that_reads_its_loss_unchecked(read, later, is_unchecked):
-    def reading(session):
-        model, loader = torch.nn.Linear(3, 2), DataLoader(torch.ones(32, 3), 8)
-        session.add(model, optimizer := torch.optim.Adam(model.parameters()))
-        LoaderLoop(session, loader, 1)
-        for _ in range(3):
-            for number, x in enumerate(loader):
-                loss = torch.nn.functional.cross_entropy(model(x), x[:, 0].long())
-                READS[read](loss, number)
-                (loss / 2).backward()
-                optimizer.step()
-
-    (run := FakeRun(lambda step: [5, 3] if step < 8 else later)).train(reading, 2)
-    text = run.findings.get((Effect.UNCHECKED, "own_sums"), "")
-    assert ("62% of the samples in epoch" in text and "100% in epoch" in text) == is_unchecked == bool(text)
-    assert "item" not in vars(torch.Tensor)
+def test_a_share_that_jumps_leaves_a_loop_that_sums_its_loss_as_it_is():
+    (run := FakeRun(lambda step: [5, 3] if step < 8 else [8, 0])).train(script, 2)
+    assert not run.findings

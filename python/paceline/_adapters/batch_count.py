@@ -57,8 +57,10 @@ class BatchCount:
         """Returns how many dummies must come before this window at least. Ask again after them."""
         period = max(1, progress.period) * self._accumulation
         self._length, self._period = length, 1
-        if window.assignment is None or window.assignment.mode == "pushed":
+        if window.assignment is None:
             return 0
+        if window.assignment.mode == "pushed":
+            return self._dummies_before_push(len(window.iterations))
         if window.assignment.is_extra:  # The script must step after its last batch.
             return -(self._count + len(window.iterations)) % period
         if window.iterations[0].ends_batch is None:  # Sub-batches fill whole windows, and suit a step on any batch.
@@ -74,6 +76,13 @@ class BatchCount:
         if self._period == 1 or missed == 0:
             return missed % period
         return self._dummies_for_shifted_count(position, len(window.iterations))
+
+    def _dummies_before_push(self, iterations: int) -> int:
+        """A worker under a policy leaves out whole steps. Its loop must step only after the last iteration."""
+        period, end = self._accumulation, self._count + iterations
+        if period > 1 and self._count < self._length < end:
+            return self._length - self._count
+        return 0 if end == self._length and self._count % period == 0 else -end % period
 
     def _awaits_first_update(self, progress: Progress) -> bool:
         """After the first step has aborted, only the script's next update shows where its window ends."""

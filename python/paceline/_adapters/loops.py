@@ -26,6 +26,7 @@ from paceline._base.loop_kind import LoopKind
 from paceline._base.process import logger, warn_once
 from paceline._data import sources
 from paceline._data.division import Division, Iteration
+from paceline._data.iterables import OnePassStream
 from paceline._data.order import Order
 from paceline._data.sources import Source
 from paceline._step.session import Session
@@ -38,52 +39,6 @@ if TYPE_CHECKING:
 
 
 _MAX_EMPTY_EPOCHS = 1000
-_UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
-_NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
-
-
-class _UntrainedLoopWatch:
-    """Notices a loop over the training loader that never trains, such as one that computes the mean of the data.
-
-    Such a loop needs all samples, but a worker gets only its share. Before the first batch it looks like a training
-    loop, so the script must mark it with `torch.no_grad()`.
-    """
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._has_trained = False
-        self._batches = self._whole_batches = 0
-
-    def add(self, step: Step, one: Iteration) -> None:
-        self._has_trained |= step.has_trained
-        self._batches += 1
-        if step.window.counts and one.weight == 1:
-            self._whole_batches += 1
-
-    def end(self, is_early: bool) -> None:
-        """Raises an error if nothing is trained yet.
-
-        Later, or if the loop has read only a few batches, it reports a difference.
-        """
-        session = self._session
-        if self._has_trained or session.has_trained:
-            return
-        if self._has_seen_all(is_early):
-            return
-        if session.cursor.is_behind or not session.components.optimizers:  # No training is expected then.
-            return
-        is_untrained = session.progress.updates <= session.progress.run_start and not session.setup.phase.training
-        if is_untrained and not is_early:
-            raise InvalidArgument(
-                _UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead"
-            )
-        session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
-
-    def _has_seen_all(self, is_early: bool) -> bool:
-        """Says whether the loop has got the same batches as it would alone."""
-        if self._whole_batches != self._batches:
-            return False
-        return is_early or self._batches == self._session.setup.epoch_batches
 
 
 def _has_peeked_at_finished_epoch(session: Session, first: int) -> bool:
@@ -112,6 +67,24 @@ def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int],
                 schedule.skip_epochs(1)
         peek_at(session.cursor.run_epoch if session.cursor.is_behind else session.progress.epoch)
     return max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
+
+
+def follow_other_loader(session: Session, loader: object) -> None:
+    """Shows the `Books` the batches of a loader that stays whole. A validation has no step between two of them."""
+
+    def batches(whole: Iterator[object]) -> Iterator[object]:
+        since = None
+        for batch in whole:
+            if session.phase and since is not None and torch.is_grad_enabled():
+                session.phase.books.take_other_batch(since)
+            since = session.phase.books.windows if session.phase else 0
+            yield batch
+
+    start = type(loader).__iter__  # type: ignore[attr-defined]
+    undo = _patches.LOADER.override(
+        loader, "__iter__", lambda own: batches(start(own)) if torch.is_grad_enabled() else start(own)
+    )
+    session.cleanup.callback(undo)
 
 
 class LoaderLoop:
@@ -174,7 +147,6 @@ class LoaderLoop:
     def _batches(self) -> Generator[object, None, None]:
         session = self._session
         loop = self._loop = object()
-        watch = _UntrainedLoopWatch(session)
         try:
             for window in self._windows():
                 for iteration in self._iterations(window):
@@ -184,16 +156,13 @@ class LoaderLoop:
                     if self._loop is not loop:
                         return
                     step.complete_backward()
-                    watch.add(step, iteration)
                     self._end_iteration(step)
-            watch.end(is_early=False)
             self._position.has_ended = True
         except GeneratorExit:
             # An exception in the loop's body comes here too. So a window that is half trained stays open.
             is_whole = session.step is not None and (session.step.has_updated or not session.has_trained)
             if self._loop is loop and is_whole and not self._is_peeking():
                 try:
-                    watch.end(is_early=True)
                     session.leave_epoch()
                 except BaseException as error:  # Python would ignore it here.
                     self._error = error
@@ -250,6 +219,8 @@ class LoaderLoop:
             self._resumed_batches = resumed_batches
             if not session.cursor.awaited or epoch != session.cursor.epoch:
                 session.begin_epoch(epoch)
+            if isinstance(session.setup.stream, OnePassStream):
+                session.setup.stream.begin_epoch()
             self._first_window = self._open_epoch()
         elif session.step:
             session.step.take_savepoint()

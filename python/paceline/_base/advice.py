@@ -5,6 +5,7 @@ A script that leaves its objects to a framework has no call of `paceline.prepare
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Literal
 
 from paceline._base import environment
@@ -42,3 +43,9 @@ def accumulation() -> str:
         "Fabric": "load the samples of a step as one batch",
         "Trainer": "leave the accumulation to the Trainer",
     }[caller]
+
+
+def changed_buffer(names: Sequence[str]) -> str:
+    """Explains a failed audit in whose forward passes these buffers have changed."""
+    more = f" and {len(names) - 1} more" if len(names) > 1 else ""
+    return f"A forward pass changes the buffer {names[0]}{more}, and that change may depend on the whole batch"

@@ -138,6 +138,7 @@ class Sketch:
     nanoseconds: int = 0
     roundoff: float = 0.0
     shapes: int = 0
+    changed_buffers: Sequence[str] = ()  # Their names, which stay in this process.
 
 
 class StepFlags(NamedTuple):
@@ -320,10 +321,10 @@ class _CommonBackend(Protocol):
     def main_inputs(self) -> int | None:
         """Returns that checksum if it has arrived. It does not wait."""
 
-    def share_variables(self, stored: dict[str, object]) -> None:
-        """Sends the variables of the main script's loop to the other workers, as a tree for `state.pack`."""
+    def share_notes(self, notes: dict[str, object]) -> None:
+        """Sends the main script's `Notes` to the other workers, as a tree for `state.pack`."""
 
-    def take_variables(self) -> Any:
+    def take_notes(self) -> Any:
         """Returns the newest such tree once, or None. It does not wait."""
 
     def flush(self) -> Pause:
@@ -373,6 +374,8 @@ class ServerBackend(_CommonBackend, Protocol):
     """
 
     replicates: Literal[False]
+    on_edit: Callable[[], None]  # Called before a push whose gradients the script has changed after backward().
+    on_other_rates: Callable[[], object]  # Called before a push if this script's rates stay unlike the main script's.
 
     def count_dry_run(self) -> bool:
         """Returns False unless an audit comes next. The worker then leaves out a step for one more run of its loop."""

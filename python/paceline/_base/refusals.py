@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from paceline._worker import ExceptionKind
 
 _MAX_MESSAGE = 300  # Characters. The worker's log has the whole traceback.
+advisers: list[Callable[[BaseException], str]] = []  # Each one may say how the run has caused an exception.
 
 
 def install(settings: environment.Settings) -> None:
@@ -36,7 +37,9 @@ def install(settings: environment.Settings) -> None:
         if not isinstance(error, Error):
             original(kind, error, trace)
             line = printable(f"{kind.__name__}: {error}".removesuffix(": ")).partition("\n")[0][:_MAX_MESSAGE]
-            text = f"{_place_in_script(trace)}{line}"
+            text = ". ".join(
+                filter(None, [f"{_place_in_script(trace)}{line}", *(advise(error) for advise in advisers)])
+            )
             return _worker.report_exception(to_agent, _kind_of(error), text.encode(errors="replace"))
         text = f"{_place_in_script(trace)}{error}"
         _worker.report_refusal(to_agent, text.encode(errors="replace"))

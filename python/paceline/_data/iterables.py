@@ -13,8 +13,8 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, Dataset
 
-from paceline._data import contrast, rows
-from paceline._data.generators import mix_seed
+from paceline._base.backend import ENDLESS
+from paceline._data import checksums, contrast, rows
 from paceline._data.stream import Batch, Cursor, Epoch, Stream, Window
 from paceline.errors import InvalidArgument
 
@@ -70,19 +70,27 @@ class BatchIterator(_StandIn):
         Batches that the script has taken.
     padding
         Further batches for `next`, after that loop has ended.
+    goes_on
+        Asks the source again after its end, and says whether it has a further batch.
     """
 
     def __init__(self, source: Iterator[object]) -> None:
-        vars(self).update(batches=Batches(source), count=0, padding=iter(()), _loop=None)
+        vars(self).update(
+            batches=Batches(source), count=0, padding=iter(()), goes_on=lambda: True, _loop=None, _has_ended=False
+        )
 
     def __iter__(self) -> Iterator[object]:
-        if not is_one_pass(source_of(self.batches)):
-            vars(self)["_loop"] = self.batches.__iter__()
+        if not keeps_its_place(source_of(self.batches)) or (self._has_ended and self.goes_on()):
+            self._begin_loop()
         return self._rest()
 
     def __next__(self) -> object:
-        batch = self._take()
-        return next(self.padding) if batch is _END else batch
+        if self._has_ended and keeps_its_place(source_of(self.batches)) and self.goes_on():
+            self._begin_loop()
+        if (batch := self._take()) is _END and (batch := next(self.padding, _END)) is _END:
+            vars(self)["_has_ended"] = True
+            raise StopIteration
+        return batch
 
     def __len__(self) -> int:
         return len(self.batches)
@@ -104,6 +112,10 @@ class BatchIterator(_StandIn):
     def _rest(self) -> Iterator[object]:
         while (batch := self._take()) is not _END:
             yield batch
+        vars(self)["_has_ended"] = True
+
+    def _begin_loop(self) -> None:
+        vars(self).update(_loop=self.batches.__iter__(), _has_ended=False)
 
     def _take(self) -> object:
         if self._loop is None:
@@ -126,8 +138,8 @@ def source_of(batches: Batches) -> Any:
     return batches._source
 
 
-def is_one_pass(source: object) -> bool:
-    """Says whether a second loop goes on where the first one was. An `__iter__` that does anything may start again."""
+def keeps_its_place(source: object) -> bool:
+    """Says whether a call of `iter` cannot change the source. The run then needs no new epoch for each loop."""
     code = getattr(getattr(type(source), "__iter__", None), "__code__", None)
     return isinstance(source, Iterator) and (code is None or not code.co_names)
 
@@ -145,6 +157,7 @@ class RowStream(Stream):
         super().__init__(loader, accumulation, limit)
         self._source: Any = loader.dataset
         self.adaptive, self.has_position = "", hasattr(self._source, "state_dict")
+        self.checksums: list[tuple[str, int, checksums.Checksum]] = []  # Each with its epoch and its batch's number.
 
     def begin(self, epoch: int) -> None:
         """Reads the first batch, which decides `batch_size`. A further call does nothing."""
@@ -184,7 +197,7 @@ class RowStream(Stream):
         return contrast.scan(rows.join([row]) for row in samples)
 
     def digest(self, epoch: int) -> int:
-        return mix_seed(*(ord(letter) for batch in self.window(0)[:1] for letter in "".join(rows.outline(batch[0]))))
+        return 0  # The workers compare `checksums` instead.
 
     def regroup(self, first: list[Batch]) -> None:
         """Gives each window as many batches as `first`, which is the epoch's first window now."""
@@ -193,6 +206,17 @@ class RowStream(Stream):
             later = [self.window(index)[0] for index in range(len(first), cursor.count)]
             cursor.restart(first + later)
         self.accumulation = len(first)
+
+    def _open(self, epoch: Epoch, dataset: Dataset[object], processes: Any = None) -> Cursor:
+        def noted(batches: Iterator[Batch]) -> Iterator[Batch]:
+            for number, batch in enumerate(batches):
+                if (number + 1).bit_count() == 1 and dataset is self._source:
+                    self.checksums.append((name, number, checksums.of_columns(rows.columns_of(batch[0]))))
+                yield batch
+
+        cursor, name = super()._open(epoch, dataset), f"{epoch.number} {epoch.foreign_seeds}"
+        cursor.batches = noted(cursor.batches or iter(()))
+        return cursor
 
     def _can_read_again(self) -> bool:
         return not self._may_run_dry()
@@ -215,10 +239,35 @@ class RowStream(Stream):
 
 
 class OnePassStream(RowStream):
-    """Serves a generator. It has one epoch and no state, so a worker that joins or resumes reads up to its step."""
+    """Serves an iterator, such as a generator. An epoch lasts until its `StopIteration`.
 
-    def digest(self, epoch: int) -> int:
-        return 0  # The workers have compared the first batch before they joined.
+    It has no state, so a worker that joins or resumes reads each epoch, up to its step.
+    """
+
+    _next: tuple[Epoch, Cursor] | None = None
+
+    def goes_on(self) -> bool:
+        """The script asks for a batch after its loop has ended. It may have reset the source since."""
+        if self._cursor and self._cursor.batches is None and not self._next:
+            epoch = Epoch(0, self._cursor.states, self._epochs[-1].number + 1)
+            if self._reach(cursor := self._open(epoch, self._source), epoch, 0):
+                self._next = epoch, cursor
+        return self._next is not None
+
+    def begin_epoch(self) -> None:
+        if self._next:
+            self._epochs[-1].steps = self._cursor.count if self._cursor else 0
+            (epoch, self._cursor), self._next = self._next, None
+            self._epochs.append(epoch)
+
+    def read_to_end(self) -> None:
+        self.window(ENDLESS // self.accumulation - 1)
+
+    def read_ahead(self, index: int) -> None:
+        """The script may reset the source before its next batch."""
+
+    def advance(self, steps: int) -> None:
+        pass
 
     def state_dict(self, epoch: int) -> dict[str, object]:
         return {}
@@ -229,7 +278,7 @@ class OnePassStream(RowStream):
     def _find(self, epoch: Epoch, index: int) -> Window | None:
         cursor: Cursor = self._cursor or self._open(epoch, self._source)
         self._cursor = cursor
-        if index < cursor.count - len(cursor.windows):
+        if epoch is not self._epochs[-1] or index < cursor.count - len(cursor.windows):
             self._lose_samples()
             return None
         return self._reach(cursor, epoch, index)

@@ -79,12 +79,9 @@ def join(rows: Sequence[Row]) -> Any:
     return _map(concatenate, *(whole.batch for whole in wholes))
 
 
-def outline(row: Row) -> list[str]:
-    """Describes the row's whole batch by rounded sums, which are the same on machines that round differently."""
-    arrays = [leaf for leaf in _leaves(row.whole.batch) if isinstance(leaf, _ARRAYS) and _has_rows(leaf)]
-    values = [array.detach().cpu().double().numpy() if isinstance(array, torch.Tensor) else array for array in arrays]
-    sums = [(array.shape, abs(array).sum(dtype=float)) for array in values if array.dtype.kind in "biuf"]
-    return [f"{shape} {total:.3g}" for shape, total in sums]
+def columns_of(row: Row) -> list[Any]:
+    """Returns the tensors, arrays and lists of the row's whole batch."""
+    return list(filter(_has_rows, _leaves(row.whole.batch)))
 
 
 def _is_single(leaf: object) -> bool:

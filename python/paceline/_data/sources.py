@@ -21,7 +21,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat_torchdata
 from paceline._data import stream
-from paceline._data.iterables import Batches, BatchIterator, OnePassStream, RowStream, is_one_pass, source_of
+from paceline._data.iterables import Batches, BatchIterator, OnePassStream, RowStream, keeps_its_place, source_of
 from paceline._data.order import Order, can_share
 from paceline._data.prefetcher import Prefetcher, is_prefetcher, loader_inside
 from paceline._data.stateful import StatefulOrder, StatefulStream
@@ -121,7 +121,7 @@ def _of_own_loader(given: object, loader: DataLoader[object]) -> Source:
 def _of_iterable(batches: Batches) -> Source:
     source = source_of(batches)
     loader: DataLoader[object] = DataLoader(source, batch_size=None)
-    return Source(batches, loader, OnePassStream if is_one_pass(source) else RowStream)
+    return Source(batches, loader, OnePassStream if keeps_its_place(source) else RowStream)
 
 
 def _has_loader(given: object) -> bool:

@@ -53,7 +53,7 @@ class LockstepBackend:
         self._settings = settings
         self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
         self._is_over = False
-        self._variables: Any = None  # The main script's, until `take_variables`.
+        self._notes: Any = None  # The main script's, until `take_notes`.
         self._group_id = 0
         self._group: Group | None = None
         self._collective: CollectiveExchange | None = None
@@ -282,19 +282,19 @@ class LockstepBackend:
     def share_decisions(self) -> None:
         self._worker.share_decisions(self._pack(vars(self._replica.decisions)))
 
-    def share_variables(self, stored: dict[str, object]) -> None:
-        self._worker.share_decisions(self._pack({"variables": stored}))
+    def share_notes(self, notes: dict[str, object]) -> None:
+        self._worker.share_decisions(self._pack({"notes": notes}))
 
-    def take_variables(self) -> Any:
+    def take_notes(self) -> Any:
         self._take_decisions()
-        variables, self._variables = self._variables, None
-        return variables
+        notes, self._notes = self._notes, None
+        return notes
 
     def _take_decisions(self) -> None:
-        """A framework sends its decisions on this channel, and a script's own loop its variables."""
+        """A framework sends its decisions on this channel, and a script's own loop its notes."""
         if packed := self._worker.take_decisions():
             with contextlib.suppress(Exception):  # Foreign bytes can make the parsers raise anything.
-                self._variables = state.load(state.unpack(packed)["variables"])
+                self._notes = state.load(state.unpack(packed)["notes"])
                 return
             self._replica.take_decisions(packed)
 

@@ -73,6 +73,8 @@ class PolicyBackend:
     """
 
     replicates: Literal[False] = False
+    on_edit: Callable[[], None]
+    on_other_rates: Callable[[], object]
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         policy_start.check_script(settings, enrollment, replica)
@@ -106,10 +108,17 @@ class PolicyBackend:
         self._tables = tables_of(self._worker, replica.model)
         self._buffers = pushed_buffers(replica.model, settings, enrollment)
         self._push = Push(
-            self._worker, replica, self._tables, report_difference, self._warn, overlaps=not enrollment.is_decoded
+            self._worker,
+            replica,
+            self._tables,
+            report_difference,
+            self._warn,
+            lambda: self.on_edit(),
+            overlaps=not enrollment.is_decoded,
         )
         self._guard = WeightGuard(replica.model, self._tables, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
+        self.share_notes, self.take_notes = self._state.share_notes, self._state.take_notes
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
         self._audits = PolicyAudits(self._worker, settings, enrollment, replica.scales_loss, self.report)
         self.result = TrainingResult(self._worker, settings, replica)
@@ -119,8 +128,14 @@ class PolicyBackend:
             else None
         )
         self._is_synchronous = traits_of(settings.policy).applies_whole_supersteps
-        may_lead_main = self._step_positions > 1 and not self._has_groups and not self._is_synchronous
-        self._main_rates = MainRates(self._worker, settings) if may_lead_main else None
+        # The schedulers of BSP's workers, and those of a framework, are all at the same step.
+        is_by_hand = not (replica.schedules or enrollment.auditing.can_add_dry_runs or self.main_misses_steps)
+        rates = MainRates(self._worker, settings, self._is_synchronous, lambda: self.on_other_rates())
+        may_differ = self._step_positions > 1 and not self._has_groups and (is_by_hand or not self._is_synchronous)
+        self._main_rates = rates if may_differ else None
+        if narrow := {weight.dtype for weight in replica.model.parameters} & {torch.bfloat16, torch.float16}:
+            text = f"the servers keep float32 weights, so they apply small updates that {narrow.pop()} would round off"
+            report_difference("float32_weights", text)
         if text := self._servers.substitution:
             report_difference("optimizer", text)
         model, sparse = replica.model, replica.model.sparse_weights()
@@ -297,6 +312,8 @@ class PolicyBackend:
             self._audits.note_slice(number)
         elif effect is Effect.MULTIPLE and kind == "sliced_loss":
             self._audits.note_uneven_labels()
+        elif effect is Effect.MIN_PART and kind == "micro_batches":
+            self._audits.note_inner_loop()
 
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
@@ -317,12 +334,6 @@ class PolicyBackend:
     def main_inputs(self) -> int | None:
         result = self.result.latest()
         return result.step if result else None
-
-    def share_variables(self, stored: dict[str, object]) -> None:
-        self._state.share_variables(stored)
-
-    def take_variables(self) -> Any:
-        return self._state.take_variables()
 
     def share_loss(self, loss: float) -> None:
         self._update.loss = loss if math.isfinite(loss) else None
@@ -445,9 +456,9 @@ class PolicyBackend:
         """Sends the gradients that the optimizers have taken. Without any, the script has skipped its step."""
         push, update = self._push, self._update
         options = cast("list[GroupOptions]", self._replica.step_groups)
+        if self._main_rates and options:
+            options = self._main_rates.for_push(self._part(*self._batch).step, options)
         if update.taken:
-            if self._main_rates:
-                options = self._main_rates.for_push(self._part(*self._batch).step, options)
             for optimizer in self._replica.optimizers:
                 if optimizer not in update.taken:
                     push.leave_out(self._servers.tensors_of(optimizer))

@@ -5,7 +5,7 @@ Each pass is one more run of the loop's body, so the main worker makes none. It 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from paceline._base import advice
 from paceline._base.backend import Audit, AuditResult, Effect, Enrollment, PartRule, Sketch, traits_of
@@ -17,6 +17,7 @@ _STEPS_PER_PASS = 100  # Steps between two audits, for each pass of all workers.
 _RETRY_STEPS = 20  # Steps until a first audit without a result is repeated. A loss scale has settled by then.
 _MIN_PASSES = 4
 _MIN_GAP, _COSTLY_GAP = 10, 100  # Steps before an audit near an epoch's end, as in lockstep's AuditSchedule.
+_UNEQUAL_PIECES = "If the loop cuts its batch into pieces, weight each piece's mean loss by len(piece) / len(batch)"
 _UNAUDITED = (
     "no audit has shown that the parts of a batch add up to the whole, so the run has taken the loss for a mean"
 )
@@ -49,7 +50,8 @@ class PolicyAudits:
         self._is_planned = False  # Whether an audit follows that absence.
         self._next_step: int | None = None  # First step at which it prepares another audit.
         self._findings: list[tuple[Effect, str, str]] = []  # They wait until the worker is in the run.
-        self._has_uneven_labels = False
+        self._has_uneven_labels = self._has_inner_loop = self._is_large = False
+        self._changed_buffers: Sequence[str] = ()
         self._step = 0  # Step before which the last audit began.
         self._is_open = False
         self._audit: SoloAudit | None = None
@@ -71,12 +73,21 @@ class PolicyAudits:
             return None
         if passes := self._audit.advance():
             return passes
+        result = self._audit.decision.result
+        # The few samples may have fitted into one piece of the inner loop.
+        if self._has_inner_loop and not self._is_large and PartRule(audit_result=result).has_passed_audit:
+            self._is_large = True
+            self._audit.use_whole_batches()
+            # A mean must stay one. The judge refuses a sum if it takes a step for shared.
+            self._audit.begin(self._step + (result is AuditResult.MEAN), result)
+            return self.open_passes()
         self._end(self._audit.decision)
         return None
 
     def take(self, sketch: Sketch) -> None:
         assert self._audit
         self._audit.take(sketch)
+        self._changed_buffers = sketch.changed_buffers or self._changed_buffers
         if sketch.nanoseconds:  # Otherwise the pass did not fit the batch, and has not run.
             self._passes += 1
 
@@ -111,6 +122,10 @@ class PolicyAudits:
         if self._audit and self._next_step is not None:
             self._audit.use_whole_batches()
             self._next_step = 0
+
+    def note_inner_loop(self) -> None:
+        """The script calls backward() in a loop inside its loop over the batches."""
+        self._has_inner_loop = True
 
     def note_uneven_labels(self) -> None:
         """The loss is a mean over labels, and the servers cannot weight the parts by them. DDP does not either."""
@@ -173,7 +188,12 @@ class PolicyAudits:
         return self._step + passes * (_STEPS_PER_PASS * auditors + 2 * self._settings.rank)
 
     def _refusal(self, decision: AuditDecision) -> str:
-        text = f"an audit of the loss has failed: {decision.cause}. {decision.advice}"
+        reason = _UNEQUAL_PIECES if self._has_inner_loop else decision.advice
+        if self._changed_buffers:
+            reason = advice.changed_buffer(self._changed_buffers) + (
+                "" if "buffer" in decision.cause else f". {reason}"
+            )
+        text = f"an audit of the loss has failed: {decision.cause}. {reason}"
         if self._has_groups:
             return f"{text}. A batch of partitioned data cannot stay whole"
         return f"{text}. Without {advice.SERVER_OPTION}, the run keeps such batches whole"

@@ -123,11 +123,11 @@ class PolicyState:
             self._offered_step = replica.progress.step
             self.give(ends_epoch=True)
 
-    def share_variables(self, stored: dict[str, object]) -> None:
-        packed = state.pack(stored, lambda size: StateBuffer.create(self._folder, size))
+    def share_notes(self, notes: dict[str, object]) -> None:
+        packed = state.pack(notes, lambda size: StateBuffer.create(self._folder, size))
         self._worker.share_variables(cast(StateBuffer, packed))
 
-    def take_variables(self) -> Any:
+    def take_notes(self) -> Any:
         if packed := self._worker.take_variables():
             with contextlib.suppress(Exception):  # Bytes from a peer can make the parsers raise anything.
                 return state.load(state.unpack(packed))

@@ -22,9 +22,6 @@ from paceline._worker import TensorList, PolicyWorker
 
 _Tensors = dict[int, torch.Tensor | None]  # By their ascending indices. None stands for zeros.
 
-_CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
-_HOW_TO_CLIP = "To clip, call torch.nn.utils.clip_grad_norm_ once, with all parameters and the 2-norm"
-_NO_CLIPPING = "The servers cannot clip only the dense layers of a model with sparse tables"
 _NO_TABLE = (
     "has a sparse gradient, but each step sends it whole. "
     "To send only rows, use nn.Embedding(sparse=True) with SGD, Adagrad or SparseAdam"
@@ -35,9 +32,9 @@ class Push:
     """The gradient of one window, on its way to the servers.
 
     A bucket is sent as soon as the backward pass has completed it. But the script may change its gradients until its
-    step, and no hook shows that. So the push compares each tensor's checksum at the step. After a change it writes all
-    again, and no longer overlaps. Kernels read the tensors of the host and of the worker's GPU, and PyTorch stages the
-    others.
+    step, and no hook shows that. So the push compares each tensor's checksum at the step. After a change it calls
+    `on_edit`, writes all again, and no longer overlaps. Kernels read the tensors of the host and of the worker's GPU,
+    and PyTorch stages the others.
 
     Under a GradScaler, the early buckets leave unscaled, with the checksums that they will have after `unscale_`.
 
@@ -52,10 +49,11 @@ class Push:
         tables: Sequence[Table],
         report: Callable[[str, str], None],
         warn: Callable[[str], None],
+        on_edit: Callable[[], None],
         overlaps: bool,
     ) -> None:
         self._worker, self._replica, self._model = worker, replica, replica.model
-        self._tables, self._report, self._warn = tables, report, warn
+        self._tables, self._report, self._warn, self._on_edit = tables, report, warn, on_edit
         self._overlaps = overlaps and not tables and len(replica.optimizers) == 1
         self._parameters = dict(enumerate(self._model.parameters, self._model.buffer_count))
         self.present: set[int] = set()
@@ -105,11 +103,12 @@ class Push:
 
     def _note(self, indices: Collection[int]) -> None:
         self._unnoted.difference_update(indices)
-        if not indices or self._replica.scales_loss:  # Only the sent buckets of a GradScaler need a check.
+        if not indices:
             return
-        sums, others = self._read(self._gradients(indices))
+        unscaling = reciprocal(float(self._scale))
+        sums, others = self._read(self._gradients(indices), None, unscaling)
         self._sums |= sums
-        self._other_sums |= others
+        self._other_sums |= others if math.frexp(unscaling)[0] == 0.5 else {}  # Other factors change the rounding.
 
     def _send(self, bucket: range) -> None:
         """The copier waits until a GPU has computed the bucket, so the backward pass goes on meanwhile."""
@@ -137,7 +136,8 @@ class Push:
         if not indices:  # The optimizer has only frozen parameters.
             return
         model, factor = self._model, unscaling * weight
-        if not self.present and len(self._replica.optimizers) > 1:  # The script may have set gradients by hand.
+        # The script may have set gradients by hand.
+        if not self.present and len(self._replica.optimizers) > 1 and not self._replica.scales_loss:
             self._note(sorted(self._parameters.keys() - indices - self._sums.keys()))
         if weight != 1:  # The early buckets lack the factor.
             self._withdraw()
@@ -148,8 +148,8 @@ class Push:
         written, checked = self._read(unsent, factor, unscaling), self._read(rest, None, unscaling)
         if self._has_changed(*written) or self._has_changed(*checked):
             self._overlaps = False
-            if not self._replica.scales_loss:  # Several scalers may explain the change.
-                self._report("changed_gradients", f"{_CHANGED}. {_NO_CLIPPING if self._tables else _HOW_TO_CLIP}")
+            if sum(map(_compat.has_scaled, self._replica.scalers)) <= 1:  # Several scalers may explain the change.
+                self._on_edit()
             if self._withdraw():
                 self._read(rest, factor)
         self._read(dict(enumerate(buffers or [None] * model.buffer_count)), 1.0)
@@ -200,7 +200,7 @@ class Push:
         sums = listed.checksums(unscaling) if factor is None else self._worker.write(listed, factor, unscaling)
         if factor is not None and others:
             self._model.copier.start(lambda: self._stage(others, factor), others.values())
-        return dict(zip(tensors, sums)), {index: _sum(tensor) for index, tensor in others.items()}
+        return dict(zip(tensors, sums)), {index: _sum(tensor) * unscaling for index, tensor in others.items()}
 
     def _stage(self, tensors: dict[int, torch.Tensor], factor: float) -> None:
         for index in (index for index, tensor in tensors.items() if tensor.is_sparse):

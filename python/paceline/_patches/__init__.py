@@ -188,15 +188,6 @@ TRACING = Patch(
     "An audit turns the compiler off, but FlexAttention needs it to find the tensors in a score_mod.",
 )
 
-# ---- in the main script's first two iterations ----
-
-LOSS_READS = Patch(
-    "torch",
-    "torch.Tensor",
-    "item __float__ detach",
-    "A loop's own sum of its losses covers only its share, and no hook shows that it keeps one.",
-)
-
 # ---- in the first step on partitioned data ----
 
 CLASS_WEIGHTS = Patch(

@@ -96,8 +96,9 @@ class State(types.SimpleNamespace):
     But a script may divide by a count that it has just raised. So the rest of that iteration sees a first value.
     """
 
-    __slots__ = ("_accepts", "_provisional")
+    __slots__ = ("_accepts", "_growths", "_provisional")
     _accepts: Callable[[str, object, object], bool]  # Gets the name, the old and the new value.
+    _growths: dict[str, Any]
     _provisional: dict[str, _Provisional]
 
     def __init__(self, values: dict[str, Any], accepts: Callable[[str, object, object], bool]) -> None:
@@ -105,12 +106,15 @@ class State(types.SimpleNamespace):
             check(name, value)
         super().__init__(**values)
         object.__setattr__(self, "_accepts", accepts)
+        object.__setattr__(self, "_growths", {})
         object.__setattr__(self, "_provisional", {})
 
     def __setattr__(self, name: str, value: object) -> None:
         old = values_of(self).get(name, UNSET)
         if value is not old:
             check(name, value)
+        if isinstance(old, (int, float)) and isinstance(value, (int, float)):
+            self._growths[name] = self._growths.get(name, 0) + value - old
         if self._accepts(name, old, value):
             self._provisional.pop(name, None)
             vars(self)[name] = value
@@ -133,6 +137,11 @@ class State(types.SimpleNamespace):
 
 def values_of(state: State) -> dict[str, Any]:
     return vars(state) | {name: one.kept for name, one in state._provisional.items() if one.kept is not UNSET}
+
+
+def growth_of(state: State, name: str) -> Any:
+    """Returns the sum of the script's changes to a number, also of the discarded ones. Other values give None."""
+    return state._growths.get(name, 0) if isinstance(values_of(state).get(name), (int, float)) else None
 
 
 def discard(state: State, name: str, kept: object, value: object) -> None:

@@ -143,7 +143,7 @@ class GradientAverager:
     @property
     def has_changed_pending(self) -> bool:
         """Whether the script has changed or replaced gradients before their exchange."""
-        if not self.is_pending or self.accumulator:
+        if not (self._pending and (self.is_pending or self.on_gradient)) or self.accumulator:
             return False
         return any(self._pending.get(index, now) != now for index, now in self._fingerprints().items())
 
@@ -245,8 +245,9 @@ class GradientAverager:
         if self.deferred:
             self.deferred -= 1
             self.is_pending = self.exchange.own is not None
-            self._pending = self._fingerprints() if self.is_pending else {}
+            self._pending = self._fingerprints() if self.is_pending or self.on_gradient else {}
             return
+        self._pending = {}
         if not self.exchange.own:  # Clipping would hide how large the gradient was.
             self.check_norm(is_scaled=True)
         self.joined_passes = self.joined_passes + 1 if self.is_open else 1

@@ -35,10 +35,11 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from paceline import _compat
-from paceline._base import environment, process, saving, watchdog
+from paceline._base import environment, process, refusals, saving, watchdog
 from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Assignment, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
+from paceline._base.notes import Notes
 from paceline._base.saved_in_audits import AuditFiles
 from paceline._data import sources
 from paceline._data.division import Iteration
@@ -88,6 +89,7 @@ class Session:
         self.recorder = telemetry.Recorder(self)
         self.loss_report = LossReport(self)
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
+        self.notes = Notes(lambda: self.backend)
         self.variables = VariableKeeper(self)
         self.process_watchers: list[Watcher] = []  # They change the whole process, so only its own session has some.
         self.succession: Succession | None = None  # The same holds for this one.
@@ -293,9 +295,9 @@ class Session:
         With `or_dummy`, an epoch without a window for this worker gets one dummy window, because scripts expect a
         batch.
         """
-        self._join()
+        phase = self._join()
         if last := self.step:
-            diagnostics.check_skipped_push(self.setup, self.backend, last)
+            phase.books.take_batch(last)
         self.end_window()
         step, self._paused = self._paused, None
         if step:
@@ -333,7 +335,7 @@ class Session:
         self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
         if self.succession:
             self.cursor.must_wait = self.succession.must_wait
-        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters, self.notes)
         self.variables.begin_loop()
         return self.phase
 
@@ -361,7 +363,7 @@ class Session:
             self.cursor.forget_run_epoch()
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, self.components.optimizers)
         self.phase = OpenPhase(
-            self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters
+            self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters, self.notes
         )
 
     def set_accumulation(self, first: list[Batch]) -> None:
@@ -376,7 +378,7 @@ class Session:
         self.counters = CounterWatch(self.setup, backend, replica, self.cursor, None)
         if was_dummy:
             self.counters.on_dry_run()
-        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters)
+        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters, self.notes)
         self.cursor.awaited = awaited if isinstance(awaited, Assignment) else None  # The new phase audits anew.
 
     def _open(self, step: Step) -> Window:
@@ -595,7 +597,6 @@ class Session:
         step, left = self.step, self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
         if error is None:
-            diagnostics.warn_if_never_updated(self.setup, self.replica)
             if step and step.has_updated:  # The script calls next() on its loader by itself.
                 self.end_window()
             for watcher in self._watchers:
@@ -721,6 +722,7 @@ def current() -> Session:
     replay_files = replay.HeldFiles(environment.settings, shared_files())
     session.succession = Succession(environment.settings, lambda: session.cursor, lambda: session.counters.tracker)
     replay_watch = ReplayWatch(lambda: session.cursor, replay_files, lambda: session.setup.has_own_loop)
+    refusals.advisers.append(lambda error: diagnostics.advice_for(session.setup, session.step or session._left, error))
     shared_files().old.on_append = replay_watch.note_append
     session.process_watchers += [session.succession, replay_watch]
     return session

@@ -174,9 +174,6 @@ class Step:
             self._skip_tracker.begin_iteration(self._gradients.backward_passes)
         self._iteration, gradients = one, self._gradients
         self.has_stepped, self.allows_update = False, one.updates
-        if gradients.has_changed_pending:
-            text = "the script changes its gradients between two batches of a step, where a worker has only its own"
-            self._backend.report(Effect.UNCHECKED, "early_clipping", f"{text}. Clip them just before optimizer.step()")
         for schedule in self._replica.schedules if self._setup.order else ():
             schedule.begin_iteration()
         gradients.weight = one.weight + (gradients.weight if gradients.is_pending and one.ends_batch is None else 0)

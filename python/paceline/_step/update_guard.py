@@ -18,9 +18,8 @@ import torch
 from torch.optim import Optimizer
 
 from paceline import _compat, _compat_huggingface, _patches
-from paceline._base import advice
-from paceline._base.backend import Effect
 from paceline._base.process import warn_once
+from paceline._data.iterables import RowStream
 from paceline._patches import cuda_graphs
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._step.phase import OpenPhase
@@ -29,6 +28,7 @@ from paceline._step.updates import needs_closure
 from paceline._step.watchers.backward_writes import refuse_update_in_backward
 from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.sums import SchedulerWatch
+from paceline.errors import InvalidArgument
 
 
 class _Session(SessionState, Protocol):
@@ -164,7 +164,10 @@ class UpdateGuard:
         """The gradients are complete. Returns whether the optimizer applies them."""
         if has_script_run:  # A closure or a hook may have changed the settings.
             self._announce_update()
-        return self._session.step is None or self._session.step.may_update(optimizer)
+        phase, step = self._session.phase, self._session.step
+        if phase and not step and optimizer in phase.replica.optimizers:
+            phase.books.check_step_without_batch(optimizer)
+        return step is None or step.may_update(optimizer)
 
     def _announce_update(self) -> None:
         phase, step = self._session.phase, self._session.step
@@ -196,19 +199,17 @@ class UpdateGuard:
             if optimizer is session.components.optimizers[-1]:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
                 phase.replica.mark_trained()
-        elif (phase or session.setup.order) and not session.cursor.is_behind:
-            warn_once(
-                "paceline: warning: optimizer.step() was called outside the loop over the prepared loader, "
-                "so the workers do not share this training. "
-                "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. "
-                "Instead of skipping batches with another loader, use `paceline run --resume latest`"
+        elif not phase and isinstance(session.setup.order, RowStream):
+            raise InvalidArgument(
+                "the script steps its optimizer, but has taken no batch from the object that paceline.prepare() has "
+                "returned",
+                "write model, optimizer, batches = paceline.prepare(model, optimizer, batches), just before the loop",
             )
-            if not phase or not session.setup.order:
-                return
-            if any(parameter.grad is not None for parameter in phase.replica.model.parameters):
-                text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
-                text += advice.choose("give it to paceline.prepare()", "leave it out")
-                phase.backend.report(Effect.DIFFERENCE, "outside_loop", text)
+        elif not phase and session.setup.order:  # The run begins with the result of such steps.
+            warn_once(
+                "paceline: warning: optimizer.step() was called before the loop over the prepared loader, "
+                "so the workers do not share that step. To skip trained batches, use `paceline run --resume latest`"
+            )
 
     def _may_update_scale(self) -> bool:
         step = self._session.step

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import torch
 
 from paceline._base.backend import Backend, Effect, traits_of
+from paceline._base.notes import Notes
 from paceline._data.division import Iteration
 from paceline._state import variables
 from paceline._state.replica import Replica
@@ -36,6 +37,7 @@ _FREE_BYTES, _SECONDS_PER_BYTE = 16 << 10, 3e-6
 class _Session(Protocol):
     setup: Setup
     cursor: Cursor
+    notes: Notes
 
     @property
     def has_joined(self) -> bool: ...
@@ -165,7 +167,7 @@ class VariableKeeper(Watcher):
         return self._session.cursor.progress.step
 
     def _receive(self) -> None:
-        if stored := self._session.backend.take_variables():
+        if stored := self._session.notes.take("variables"):
             with contextlib.suppress(Exception):  # Bytes from a peer can make the parsers raise anything.
                 self._copies.main = Copy.from_state_dict(stored)
 
@@ -381,5 +383,5 @@ class VariableKeeper(Watcher):
             self._receive()
             self._copies.add_own(self._saved)
         elif session.setup.settings.is_main_now and time.monotonic() >= self._share_at:
-            session.backend.share_variables(self._saved.state_dict())
+            session.notes.send("variables", self._saved.state_dict())
             self._share_at = time.monotonic() + (len(self._saved.packed) - _FREE_BYTES) * _SECONDS_PER_BYTE

@@ -17,7 +17,9 @@ import torch
 from torch.autograd.graph import Node
 
 from paceline import _compat, _patches
-from paceline._base.backend import Backend, Sketch, SketchEntry
+from paceline._base import advice
+from paceline._base.backend import AuditResult, Backend, Effect, Sketch, SketchEntry
+from paceline._base.notes import Notes
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, call_seeded
 from paceline._data.generators import Generators, mix_seed
@@ -108,6 +110,8 @@ class _AuditPass:
                 changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
                 entry = SketchEntry(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])
                 self.result.entries[self._closed :] = [entry]
+                pairs = zip(model.names if any(entry.buffers) else (), self._buffers, model.buffers())
+                self.result.changed_buffers = [name for name, old, new in pairs if _change(old, new).any()]
 
     def _sketch_gradients(self) -> torch.Tensor:
         began = self._gradients.work_time()
@@ -142,6 +146,7 @@ class Auditor(Watcher):
         cursor: Cursor,
         noise: NoiseWatch,
         writes: ForwardWrites,
+        notes: Notes,
     ) -> None:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._cursor, self._noise, self._writes = cursor, noise, writes
@@ -152,7 +157,8 @@ class Auditor(Watcher):
         self._pass: _AuditPass | None = None
         self._updated: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
         self._iteration = contextlib.ExitStack()
-        self._micro_batches = MicroBatches(setup, backend)
+        self._micro_batches = MicroBatches(setup, backend, notes)
+        self._changed_buffers: Sequence[str] = ()  # Those of the last pass, until a failed audit has named them.
 
     def close(self) -> None:
         self._close_window()
@@ -184,6 +190,9 @@ class Auditor(Watcher):
         if audit.number != self._audit and (audit.number or window.assignment):
             self.close()
             self._audit = audit.number
+        if self._changed_buffers and window.rule.audit_result >= AuditResult.DIFFERS:
+            self._backend.report(Effect.NOTE, "changed_buffer", advice.changed_buffer(self._changed_buffers))
+            self._changed_buffers = ()
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         self._iteration.close()
@@ -199,6 +208,7 @@ class Auditor(Watcher):
         if window.is_dry_run and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(self._replica.model.layers()))
         if audit_pass := self._pass:
+            self._micro_batches.begin_pass()
             stack.enter_context(self._without_noise(audit_pass, one))
             stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(audit_pass.on_forward))
             if one.weight and self._cursor.slices_batches:  # A whole micro-batch has the same shapes in each pass.
@@ -212,6 +222,7 @@ class Auditor(Watcher):
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._pass:
+            self._micro_batches.before_backward()
             self._pass.before_backward(roots)
 
     def before_update(self, step: Step) -> None:
@@ -278,6 +289,7 @@ class Auditor(Watcher):
             result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
             if not self._micro_batches.accepts_audit(window, self._gradients.joined_passes):
                 result.entries.clear()
+            self._changed_buffers = result.changed_buffers
             self._backend.send_sketch(result)
         else:
             assert self._backend.replicates

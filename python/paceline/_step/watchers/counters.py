@@ -26,7 +26,6 @@ from paceline._step.watchers.dependencies import Dependencies
 from paceline._step.watchers.private_state import PrivateState
 from paceline._step.watchers.mismatches import Mismatch, MismatchTracker
 from paceline._step.watchers.watcher import Watcher
-from paceline._step.window import Kind
 
 
 def _fix() -> str:
@@ -187,33 +186,3 @@ class CounterWatch(Watcher):
     def _report_dependencies(self) -> None:
         for diagnostic in self._dependencies.diagnostics(self._tracker):
             self._report(*diagnostic)
-
-
-class SkipWatch(Watcher):
-    """Reports a batch that all workers have skipped, although the script alone may have trained it.
-
-    That happens if a script skips small batches, and each part is small. The run does not repeat such a step with the
-    whole batch, because the script may also skip by a counter, which a repeat would shift.
-    """
-
-    def __init__(self, backend: Backend) -> None:
-        self._report = functools.cache(backend.report)
-        self._skipped_part = False  # Whether the script has skipped its part in the last window.
-        self._skips_by_size = False  # Whether it has ever trained a whole batch whose part it had skipped.
-        self._has_lost_batch = False  # Whether all workers have skipped their parts of a batch.
-
-    def after_window(self, step: Step) -> None:
-        window = step.window
-        if window.assignment is None:
-            return
-        if window.kind is Kind.WHOLE_REPEAT:
-            if self._skipped_part and not step.has_skipped:
-                self._skips_by_size = True
-            self._skipped_part = False
-        else:
-            self._skipped_part = step.has_skipped and window.trains
-            if self._skipped_part and not step.is_aborted and window.iterations[0].weight < 1:
-                self._has_lost_batch = True
-        if self._skips_by_size and self._has_lost_batch:
-            text = "all workers have skipped their parts of a batch that the script alone may have trained"
-            self._report(Effect.UNCHECKED, "skipped_batch", f"{text}. {advice.WHOLE_BATCHES}")

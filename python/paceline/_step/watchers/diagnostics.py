@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
-from paceline._base import advice, device_errors
+from paceline._base import device_errors
 from paceline._base.backend import Backend, Effect, Part, report_unchecked
 from paceline._base.process import logger
 from paceline._data.division import Iteration
@@ -142,26 +142,6 @@ class CopyWatch(Watcher):
         )
 
 
-def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
-    has_skipped = step.window.trains and not (step.has_stepped or step.has_updated)
-    if has_skipped and setup.settings.policy and setup.checked_batch:
-        backend.report(
-            Effect.DIFFERENCE,
-            "skipped_part",
-            f"a worker has skipped its part, and under {advice.SERVER_OPTION} the other parts still count",
-        )
-
-
-def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
-    progress, first = replica.progress, max(0, replica.progress.run_start)
-    has_updated = progress.updates > first or progress.period > 0
-    if progress.step > first + 1 and replica.optimizers and not has_updated and setup.settings.is_main_now:
-        logger.warning(
-            "paceline: warning: the script has never called optimizer.step(). "
-            "If it skips short batches, use drop_last=True instead"
-        )
-
-
 def exit_if_device_failed(setup: Setup, step: Step | None, steps_done: int, error: BaseException | None) -> None:
     parts = step.window.parts if step else []
     device_errors.exit_after(
@@ -180,20 +160,18 @@ def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> boo
             "paceline: warning: a smaller part of the batch would not help. "
             "Start fewer workers on this machine, or free some memory"
         )
-    elif step:
-        _advise_on_failure(setup, step, error)
     return False
 
 
-def _advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
+def advice_for(setup: Setup, step: Step | None, error: BaseException) -> str:
     """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
-    may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
-    if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations):
-        fix = (
-            "A host's part of partitioned data may be a single sample. Avoid batch norm, squeeze() and fixed sizes"
-            if setup.has_groups
-            else "If it needs whole batches, add --split-batches off"
-        )
-        logger.warning(
-            "paceline: warning: the script has raised %s, and its last batch was split. %s", type(error).__name__, fix
-        )
+    may_depend_on_size = not (
+        isinstance(error, (OSError, ImportError, Error)) or device_errors.is_out_of_memory(error)
+    )
+    if not (
+        step and may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations)
+    ):
+        return ""
+    if setup.has_groups:
+        return "A host's part of partitioned data may be a single sample. Avoid batch norm, squeeze() and fixed sizes"
+    return "The script had only a part of its batch. If it needs whole batches, add --split-batches off"

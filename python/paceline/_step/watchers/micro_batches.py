@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import functools
 
+from paceline._agreement import loop_code
 from paceline._base.backend import Backend, Effect
+from paceline._base.notes import Notes
 from paceline._step.setup import Setup
 from paceline._step.window import Window
 
@@ -16,18 +18,31 @@ from paceline._step.window import Window
 class MicroBatches:
     """Compares the backward passes of a batch in real steps and in audit passes."""
 
-    def __init__(self, setup: Setup, backend: Backend) -> None:
+    def __init__(self, setup: Setup, backend: Backend, notes: Notes) -> None:
+        self._setup, self._notes = setup, notes
         self._batch_size = setup.checked_batch if setup.order and setup.loss_reduction != "sum" else 0
         self._replicates = backend.replicates
         self._report = functools.cache(backend.report)
         self._whole = 0  # Passes of a whole batch, or 0 if this worker has had none.
         self._audited: set[int] = set()
+        self._depth = 0  # `loop_code.loop_depth` at the start of an audit's pass on the parameter server, or 0.
+
+    def begin_pass(self) -> None:
+        """An auditor of the parameter server cannot learn from a whole batch, because no step comes before."""
+        if self._batch_size and self._setup.has_own_loop and not (self._replicates or self._audited):
+            self._depth = loop_code.loop_depth()
+
+    def before_backward(self) -> None:
+        if 0 < self._depth < loop_code.loop_depth():
+            self._report(Effect.MIN_PART, "micro_batches", "")
 
     def note_step(self, window: Window, passes: int) -> None:
         if not (self._batch_size and window.trains):
             return
         samples = len(window.iterations[-1].indices)
         if samples == self._batch_size:
+            if passes > max(1, self._whole) and self._setup.has_own_loop and self._setup.settings.is_main_now:
+                self._notes.send("passes", passes)  # The first audit may end without a pass of this worker.
             self._whole = passes
         elif self._is_unaudited(window, samples, passes):
             text = (
@@ -45,6 +60,8 @@ class MicroBatches:
         """Returns False if the run must repeat the audit, with parts that have at least one micro-batch."""
         if passes:
             self._audited.add(passes)
+        if self._setup.has_own_loop and isinstance(whole := self._notes.take("passes"), int) and self._batch_size:
+            self._whole = self._whole or whole
         if not (self._replicates and 0 < passes < self._whole) or _covers(window, self._batch_size, self._whole):
             return True
         effect = Effect.MIN_PART if self._batch_size % self._whole else Effect.MULTIPLE

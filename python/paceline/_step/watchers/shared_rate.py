@@ -9,13 +9,17 @@ from typing import Any
 
 from torch.autograd.graph import Node
 
-from paceline._base.backend import Backend, report_unchecked
+from paceline._base.backend import Backend, Effect, report_unchecked
 from paceline._state.replica import Replica
 from paceline._step.gradients import GradientAverager, ScheduleFlags
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.counters import CounterWatch
+from paceline._step.watchers.sharing import Sharing
 from paceline._step.watchers.watcher import Watcher
+
+_OTHER_RATES = "the workers have set different learning rates"
+_FIX = "compute the rate from paceline.steps(), and change it on all workers"
 
 
 class SharedRate(Watcher):
@@ -23,22 +27,30 @@ class SharedRate(Watcher):
 
     A restarted script counts from 0 again, so it would apply the rates of earlier steps, and its weights would drift.
     All workers therefore apply the rate of the script that has made the most steps. In a tie, the main script wins.
-    The run cannot know why two rates differ, so a worker that applies another rate than its own says so.
+    A worker that applies another rate than its own says so. If its loop has run all steps, the rate may follow a
+    count of samples, and the sharing stops.
 
     `ScheduleFlags` has one value: the rate of the first parameter group. Other groups keep their ratio to it. A
     script with a scheduler sends no rate: the replica has its schedule, and `SchedulerWatch` needs that value.
     """
 
     def __init__(
-        self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, counters: CounterWatch
+        self,
+        setup: Setup,
+        backend: Backend,
+        replica: Replica,
+        gradients: GradientAverager,
+        counters: CounterWatch,
+        sharing: Sharing,
     ) -> None:
         self._setup, self._replica, self._gradients, self._counters = setup, replica, gradients, counters
         self._report = functools.cache(functools.partial(report_unchecked, backend, "own_rate"))
+        self._sharing, self._step = sharing, 0
         self._may_send = setup.has_own_loop and bool(replica.optimizers) and not replica.schedules
         self._sent: float | None = None  # The script's own rate in this window's last backward pass.
 
     def begin_window(self, step: Step) -> None:
-        self._sent = None
+        self._sent, self._step = None, step.window.step
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
         self._sent = self._own_rate() if self._may_send else None
@@ -56,13 +68,21 @@ class SharedRate(Watcher):
         winner = self._gradients.reduced_schedule_flags
         if self._sent is None or not winner.priority or winner.value == self._sent:
             return own
-        self._report(
-            "the workers have set different learning rates, so all apply the rate of the script that has made the "
-            "most steps. Compute the rate from paceline.steps(), and change it on all workers"
-        )
+        if not (winner.priority == self._gradients.schedule_flags.priority + 0.5 and self.on_other_rates()):
+            self._report(
+                f"{_OTHER_RATES}, so all apply that of the script that has made the most steps. Please {_FIX}"
+            )
         if own == self._sent:
             return winner.value
         return own * winner.value / self._sent if self._sent else own
+
+    def on_other_rates(self) -> bool:
+        """This script's rate differs from the main script's. Returns False if missed iterations may explain that."""
+        tracker = self._counters.tracker
+        if tracker.first or tracker.expected_step != self._step or not (self._may_send and self._sharing.may_divide):
+            return False
+        self._sharing.stop("own_rate", _OTHER_RATES, _FIX, effect=Effect.UNCHECKED)
+        return True
 
     def _own_rate(self) -> float | None:
         """Returns None for a tensor, because reading it would wait for the device."""

@@ -17,14 +17,12 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 from paceline._base import advice
 from paceline._base.backend import Backend, report_unchecked
 from paceline._base.process import logger
-from paceline._data.division import Iteration
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
 from paceline._step.gradients import GradientAverager, ScheduleFlags
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
-from paceline._step.watchers.own_sums import OwnSums
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
 
@@ -62,7 +60,6 @@ class LossReport(Watcher):
         self._pending_line = ""  # The newest line, if it has come too soon after the one before.
         self._lines = 0
         self._printed_at = 0.0
-        self.own_sums = OwnSums()
 
     def mean(self) -> float | None:
         """Returns the mean loss of the script's epoch so far.
@@ -88,19 +85,10 @@ class LossReport(Watcher):
         if not self.is_shared and self._has_other_workers(step.window):
             self.is_shared = True
 
-    def begin_iteration(self, step: Step, one: Iteration) -> None:
-        setup = self._session.setup
-        if setup.has_own_loop and setup.order and step.window.trains and setup.settings.is_main_now:
-            self.own_sums.reads.begin_iteration()
-
-    def end_iteration(self, step: Step) -> None:
-        self.own_sums.reads.end_iteration(step.has_trained)
-
     def after_window(self, step: Step) -> None:
         window, setup, replica = step.window, self._session.setup, self._session.replica
         if not (setup.order and window.assignment and step.counts) or step.is_failed:
             return
-        self.own_sums.count(setup, window)
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
         epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "synchronous") or setup.has_groups
@@ -124,8 +112,6 @@ class LossReport(Watcher):
 
     def end_loop(self, is_early: bool = False) -> None:
         session = self._session
-        if not is_early:
-            self.own_sums.end_epoch(session.setup, session.backend, session.cursor.epoch)
         position, mean = (session.setup.phase.training, session.cursor.epoch), self.mean()
         if mean is None or position == self._ended or not (self.is_shared and session.setup.settings.is_main_now):
             return
@@ -141,7 +127,6 @@ class LossReport(Watcher):
         self._ended = position
         self._pending_line = f"training loss of {part}epoch {loss.epoch + self._epoch_offset}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
-            self._pending_line += self.own_sums.describe(session.setup, session.cursor.epoch)
             self._print()
 
     def leave_loop(self) -> None:
@@ -154,9 +139,6 @@ class LossReport(Watcher):
     def end_training(self, left: Step | None = None) -> None:
         self.end_loop(is_early=True)
         self._print()
-
-    def close(self) -> None:
-        self.own_sums.reads.end_iteration(has_trained=False)
 
     def _has_other_workers(self, window: Window) -> bool:
         session = self._session

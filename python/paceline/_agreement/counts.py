@@ -1,0 +1,86 @@
+"""Finds a variable that grows with the samples of a worker's part, and by which the script's loop decides."""
+
+from __future__ import annotations
+
+import math
+import numbers
+from types import FrameType
+from typing import NamedTuple
+
+import torch
+
+from paceline._agreement import loop_code
+from paceline._agreement.loop_code import Path, Use
+from paceline._state.variables import State, growth_of
+
+Values = dict[tuple[str, Use], tuple[float, list[float | None]]]  # By the file: each value, and those of its divisors.
+
+
+class Growth(NamedTuple):
+    """The change of a variable in one window."""
+
+    rows: int
+    iterations: int
+    change: float
+
+
+def read_loop() -> Values:
+    """Returns the numbers by which the running loops decide. It runs no code of the script."""
+    values: Values = {}
+    for frame in loop_code.script_frames():
+        for use in loop_code.uses(file := frame.f_code.co_filename, frame.f_lineno):
+            if (value := _read(frame, use.path)) is not None:
+                values.setdefault((file, use), (value, [_read(frame, path) for path in use.divisors]))
+    return values
+
+
+class Counts:
+    """Collects how the deciding variables grow in windows of different sizes."""
+
+    def __init__(self, has_exact_rows: bool) -> None:
+        self._has_exact_rows = has_exact_rows  # Whether a loader has given the rows. Otherwise they are estimates.
+        self._growths: dict[tuple[str, Use], list[Growth]] = {}
+
+    def add(self, before: Values, after: Values, rows: int, iterations: int) -> Use | None:
+        """Takes the values around a window. Returns a use of a variable that has counted the rows so far."""
+        for key in filter(before.__contains__, after):
+            use, (old, old_divisors), (new, divisors) = key[1], before[key], after[key]
+            growths = self._growths.setdefault(key, [])
+            growths.append(Growth(rows, iterations, new - old))
+            is_harmless = divisors != old_divisors or (use.tests_zero and new > old)
+            if not is_harmless and self._follows_rows(use, growths):
+                return use
+        return None
+
+    def _follows_rows(self, use: Use, growths: list[Growth]) -> bool:
+        if len({one.rows for one in growths}) == 1:  # With many workers, each one makes a single audit pass.
+            return all(use.adds_size(one.rows, one.change) for one in growths)
+        counts_steps = len({one.change for one in growths}) == 1
+        if counts_steps or len({one.change / one.iterations for one in growths}) == 1:
+            return False
+        rates = [one.change / one.rows for one in growths]
+        if all(math.isclose(rate, rates[0]) for rate in rates):
+            return True
+        # A count of tokens gets another number from each row.
+        is_sum = bool(use.addends) and self._has_exact_rows and all(isinstance(one.change, int) for one in growths)
+        return is_sum and min(rates) > 1
+
+
+def _read(frame: FrameType, path: Path) -> float | None:
+    name = str(path[0])
+    value: object = frame.f_locals.get(name, frame.f_globals.get(name))
+    for key in path[1:]:
+        if isinstance(value, State) and (growth := growth_of(value, str(key))) is not None:
+            value = growth
+        else:
+            value = dict.get(value if isinstance(value, dict) else _attributes(value), key)
+    if isinstance(value, torch.Tensor) and value.ndim == 0 and not (value.is_floating_point() or value.is_meta):
+        value = value.item()
+    if isinstance(value, bool) or not isinstance(value, (numbers.Integral, float)):
+        return None
+    return value if isinstance(value, float) else int(value)
+
+
+def _attributes(owner: object) -> dict[object, object]:
+    attributes = getattr(owner, "__dict__", None)
+    return attributes if isinstance(attributes, dict) else {}
