@@ -198,11 +198,11 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     while window := session.next_window():
         session.begin_iteration(window.iterations[0])
         (0 * model.weight.sum()).backward()
-        if window.step != 7 and session.should_step():
+        if session.should_step():
             optimizer.step()
             scheduler.step()
-    assert servers.pushes == [*(([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)), ([0], 0, 0, 0)]
-    assert servers.differences == ["skipped_part"]
+    assert servers.pushes == [([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5, 7)]
+    assert not servers.differences
 
 
 @pytest.mark.parametrize("change", [None, "clip", "negate", "again"])

@@ -158,7 +158,7 @@ def test_a_checksum_sees_the_order_of_rows_and_allows_rounding(seed):
     generator = torch.Generator().manual_seed(seed)
     images, labels = torch.rand(16, 3 * seed + 1, 300, generator=generator), torch.arange(16)
     own = checksums.of_columns([images, labels, ["/here"] * 16])
-    assert checksums.agree(own, checksums.of_columns([images * (1 + 1e-6), labels.numpy(), ["/there"] * 16]))
+    assert checksums.agree(own, checksums.of_columns([images * (1 + 1e-6), labels.numpy(), ["/there", b"\xff"] * 8]))
     assert not checksums.agree(own, checksums.of_columns([images.roll(1, 0), labels]))
     assert not checksums.agree(own, checksums.of_columns([images, labels.roll(1)]))
 
@@ -231,6 +231,51 @@ def test_a_loop_that_skips_short_batches_is_stopped(monkeypatch):
 
     text, pushes = refusal(monkeypatch, loop)
     assert "drop_last=True" in text and not pushes
+
+
+def test_drop_last_replaces_the_skip_of_short_batches(monkeypatch):
+    def skipping(model, optimizer, batches):
+        for x in batches:
+            if len(x) == 8:
+                step(model, optimizer, x)
+
+    def plain(model, optimizer, batches):
+        for x in batches:
+            step(model, optimizer, x)
+
+    def weights(loop, **options):
+        torch.manual_seed(0)
+        model, optimizer, batches = prepare(None, DataLoader(X[:93], 8, **options))
+        loop(model, optimizer, batches)
+        return model.state_dict()
+
+    assert not run_both(plain, lambda: DataLoader(X[:93], 8, drop_last=True))
+    torch.testing.assert_close(weights(plain, drop_last=True), weights(skipping))
+
+
+def test_the_servers_refuse_a_backward_pass_without_a_step_before_its_push(monkeypatch):
+    def loop(model, optimizer, batches):
+        for x in batches:
+            mean(model, x).backward()
+            if nn.utils.clip_grad_norm_(model.parameters(), 1e3) < 1e-3:
+                optimizer.step()
+            optimizer.zero_grad()
+
+    text, pushes = refusal(monkeypatch, loop, rank=0)
+    assert "1 backward() and 0 optimizer.step()" in text and not pushes
+
+
+@pytest.mark.parametrize("is_weighted", [False, True])
+def test_the_pieces_of_a_batch_pass_the_audit_if_they_count_by_their_samples(monkeypatch, is_weighted):
+    worker = Worker(monkeypatch)
+    for batch in worker.loader:
+        worker.optimizer.zero_grad()
+        for piece in batch.split(8):
+            (mean(worker.model, piece) * (len(piece) / len(batch) if is_weighted else 1 / 2)).backward()
+        worker.optimizer.step()
+    ((result, _, text),) = worker.reports
+    assert (result == AuditResult.MEAN) == is_weighted
+    assert ("len(piece) / len(batch)" in text) != is_weighted
 
 
 @pytest.mark.parametrize("way", ["zip", "validation"])
@@ -309,6 +354,44 @@ def test_only_a_linear_hook_keeps_sharing(name, is_after):
     assert (
         not stops if is_linear else "test_rules.py" in stops["gradient_hook"] and "clip_grad" in stops["gradient_hook"]
     )
+
+
+def test_a_hook_keeps_nothing_of_the_gradients_that_test_it():
+    class Scores:
+        def __init__(self):
+            self.calls, self.sums = 0, {"weight": torch.zeros(1, 4)}
+
+        def add(self, gradient):
+            self.calls += 1
+            self.sums["weight"] += gradient.abs()
+
+    def loop(model, optimizer, batches):
+        norms, scores, has_exploded = [], Scores(), False
+
+        def watch(gradient):
+            nonlocal has_exploded
+            norms.append(gradient.norm())
+            has_exploded |= bool(norms[-1] > 1e6)
+
+        model.weight.register_hook(watch)
+        model.weight.register_hook(scores.add)
+        for count, x in enumerate(batches, 1):
+            step(model, optimizer, x)
+            assert not has_exploded and len(norms) == scores.calls == count and scores.sums["weight"].max() < 1e6
+
+    assert not run_both(loop)
+
+
+def test_the_servers_refuse_clipping_before_a_further_backward_pass(monkeypatch):
+    def loop(model, optimizer, batches):
+        for x in batches:
+            mean(model, x).backward()
+            nn.utils.clip_grad_norm_(model.parameters(), 0.1)
+            mean(model, x).backward()
+            optimizer.step()
+
+    text, pushes = refusal(monkeypatch, loop, rank=0)
+    assert "once just before optimizer.step()" in text and not pushes
 
 
 @pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16])
@@ -436,6 +519,20 @@ def by_steps(model, optimizer, batches):
             break
 
 
+def log_row(optimizer, samples):
+    row = {"samples": samples}
+    row["lr"] = optimizer.param_groups[0]["lr"]
+    return row
+
+
+def logged_with_the_rate(model, optimizer, batches):
+    seen = 0
+    for x in batches:
+        step(model, optimizer, x)
+        seen += len(x)
+        log_row(optimizer, seen)
+
+
 def only_for_the_log(model, optimizer, batches):
     seen, whole, best = 0, 0, 0.0
     for _ in range(2):
@@ -471,9 +568,35 @@ def test_a_count_of_samples_that_decides_is_stopped_before_a_shared_step(monkeyp
     assert not worker.servers.pushes
 
 
-@pytest.mark.parametrize("loop", [by_steps, only_for_the_log])
+@pytest.mark.parametrize("loop", [by_steps, only_for_the_log, logged_with_the_rate])
 def test_a_count_of_steps_or_one_for_the_log_keeps_sharing(loop):
     assert not run_both(loop)
+
+
+@pytest.mark.parametrize("way", ["samples", "steps"])
+def test_a_scheduler_that_reads_a_count_of_samples_is_stopped(way):
+    def schedule(seen):
+        return lambda steps: 1 - steps * 8 / seen
+
+    def script(session):
+        torch.manual_seed(0)
+        model, seen = nn.Linear(4, 1), 0
+        optimizer = torch.optim.SGD(model.parameters(), 0.05)
+        factor = (lambda _: 1 - seen / 200) if way == "samples" else schedule(200)
+        scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, factor)
+        vars(paceline.script._script).update(session=session, loop=None, window=None)
+        *_, batches = paceline.prepare(model, optimizer, scheduler, DataLoader(X, 8))
+        for x in batches:
+            step(model, optimizer, x)
+            seen += len(x)
+            scheduler.step()
+        if session:
+            session.backend.run.reached.pop(session.settings.rank)
+        return model.state_dict()
+
+    run = FakeRun(lambda _: [5, 3], audit=True)
+    torch.testing.assert_close(run.train(script, 2)[0], script(None))
+    assert ("`seen` counts" in run.findings.get((Effect.MULTIPLE, "sample_count"), "")) == (way == "samples")
 
 
 def hidden_schedule(model, optimizer, batches):

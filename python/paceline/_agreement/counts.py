@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
+import inspect
 import math
 import numbers
-from types import FrameType
+from collections import ChainMap
+from collections.abc import Iterable, Iterator, Mapping
+from types import FunctionType
 from typing import NamedTuple
 
 import torch
 
+from paceline import _compat
 from paceline._agreement import loop_code
 from paceline._agreement.loop_code import Path, Use
+from paceline._state.schedules import Schedule
 from paceline._state.variables import State, growth_of
 
 Values = dict[tuple[str, Use], tuple[float, list[float | None]]]  # By the file: each value, and those of its divisors.
@@ -24,14 +30,29 @@ class Growth(NamedTuple):
     change: float
 
 
-def read_loop() -> Values:
-    """Returns the numbers by which the running loops decide. It runs no code of the script."""
+def read_loop(schedules: Iterable[Schedule]) -> Values:
+    """Returns the numbers by which the running loops and a `LambdaLR` decide. It runs no code of the script."""
     values: Values = {}
-    for frame in loop_code.script_frames():
-        for use in loop_code.uses(file := frame.f_code.co_filename, frame.f_lineno):
-            if (value := _read(frame, use.path)) is not None:
-                values.setdefault((file, use), (value, [_read(frame, path) for path in use.divisors]))
+    for file, uses, scope in _scopes(schedule.scheduler for schedule in schedules):
+        for use in uses:
+            if (value := _read(scope, use.path)) is not None:
+                values.setdefault((file, use), (value, [_read(scope, path) for path in use.divisors]))
     return values
+
+
+def _scopes(schedulers: Iterable[object]) -> Iterator[tuple[str, list[Use], Mapping[str, object]]]:
+    frames = loop_code.script_frames()
+    for frame in frames:
+        if uses := loop_code.uses(file := frame.f_code.co_filename, frame.f_lineno):
+            yield file, uses, ChainMap(frame.f_locals, frame.f_globals)
+    for scheduler in [one for outer in schedulers for one in (outer, *_compat.inner_schedulers(outer))]:
+        for given in getattr(scheduler, "lr_lambdas", ()):
+            if isinstance(function := getattr(given, "__func__", given), FunctionType):
+                scope = {"self": getattr(given, "__self__", None)}
+                with contextlib.suppress(ValueError):  # One of its variables has no value yet.
+                    variables = inspect.getclosurevars(function)
+                    scope |= {**variables.globals, **variables.nonlocals}
+                yield function.__code__.co_filename, loop_code.rate_uses(function, scope, frames), scope
 
 
 class Counts:
@@ -66,9 +87,8 @@ class Counts:
         return is_sum and min(rates) > 1
 
 
-def _read(frame: FrameType, path: Path) -> float | None:
-    name = str(path[0])
-    value: object = frame.f_locals.get(name, frame.f_globals.get(name))
+def _read(scope: Mapping[str, object], path: Path) -> float | None:
+    value = scope.get(str(path[0]))
     for key in path[1:]:
         if isinstance(value, State) and (growth := growth_of(value, str(key))) is not None:
             value = growth

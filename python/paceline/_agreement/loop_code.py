@@ -13,8 +13,8 @@ import linecache
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
-from types import FrameType
+from collections.abc import Iterable, Iterator, Sequence
+from types import FrameType, FunctionType
 from typing import NamedTuple
 
 Path = tuple[object, ...]  # A name, followed by its attributes or constant keys.
@@ -67,11 +67,26 @@ def uses(file: str, line: int) -> list[Use]:
     loops = _loops_around(file, line)
     if not loops:
         return []
-    functions = {node.name: node for node in _nodes_of(file) if isinstance(node, ast.FunctionDef)}
-    inner, outer = (_Body(loop, functions) for loop in (loops[-1], loops[0]))
+    inner, outer = _body_of(file, loops[-1]), _body_of(file, loops[0])
     # A sum that begins anew in each epoch decides nothing about the batches, and a validation may reuse its name.
     found = inner.uses() + [use for use in outer.uses() if use.path not in outer.reset]
     return [use._replace(addends=tuple(outer.addends.get(use.path, ()))) for use in dict.fromkeys(found)]
+
+
+def rate_uses(function: FunctionType, names: Iterable[str], frames: Sequence[FrameType]) -> list[Use]:
+    """Returns these variables of a function that computes a rate, with the attributes or keys that it names."""
+    code, addends = function.__code__, dict[Path, list[ast.expr]]()
+    for frame in frames:
+        for loop in _loops_around(file := frame.f_code.co_filename, frame.f_lineno)[:1]:
+            addends |= _body_of(file, loop).addends
+    keys = [*code.co_names, *(key for key in code.co_consts if isinstance(key, str))]
+    paths: list[Path] = [path for name in names for path in [(name,), *((name, key) for key in keys)]]
+    return [Use(path, code.co_firstlineno, sets_rate=True, addends=tuple(addends.get(path, ()))) for path in paths]
+
+
+@functools.lru_cache(maxsize=32)
+def _body_of(file: str, loop: ast.AST) -> _Body:
+    return _Body(loop, {node.name: node for node in _nodes_of(file) if isinstance(node, ast.FunctionDef)})
 
 
 @functools.lru_cache(maxsize=32)
@@ -192,9 +207,12 @@ def _sets_rate(node: ast.AST) -> bool:
 
 
 def _only_sets_rates(function: ast.FunctionDef) -> bool:
-    """A function that also trains may get a count for another purpose."""
+    """A function that also trains, or that copies the rate into a log, may get a count for another purpose."""
     nodes = list(ast.walk(function))
-    return any(map(_sets_rate, nodes)) and not any(getattr(node, "attr", "") == "backward" for node in nodes)
+    values = [node.value for node in nodes if isinstance(node, ast.Assign) and _sets_rate(node)]
+    only_copies = all(isinstance(getattr(value, "slice", None), ast.Constant) for value in values)
+    attributes = {getattr(node, "attr", "") for node in nodes}
+    return not only_copies and "param_groups" in attributes and "backward" not in attributes
 
 
 def _local_names(function: ast.FunctionDef) -> set[str]:

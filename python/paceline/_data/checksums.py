@@ -31,7 +31,8 @@ def _numbers_in(column: Any) -> tuple[numpy.typing.NDArray[numpy.float64], float
     if isinstance(column, torch.Tensor) and not column.is_complex():
         roundoff = torch.finfo(column.dtype).eps if column.is_floating_point() else 0.0
         return _some(column.detach()).cpu().double().numpy(), roundoff
-    if not isinstance(column, torch.Tensor) and (array := numpy.asarray(column)).dtype.kind in "biuf":
+    has_texts = isinstance(column, list) and any(isinstance(value, (str, bytes)) for value in column)
+    if not (has_texts or isinstance(column, torch.Tensor)) and (array := numpy.asarray(column)).dtype.kind in "biuf":
         return _some(array).astype(float), float(numpy.finfo(array.dtype).eps) if array.dtype.kind == "f" else 0.0
     return None
 

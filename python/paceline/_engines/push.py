@@ -92,6 +92,7 @@ class Push:
 
     def _end_backward(self) -> None:
         if self.clipping.max_norm or self.clipping.max_value:
+            self._on_edit()
             self._report(
                 "changed_gradients",
                 "the script clips its gradients before its last backward pass, and the servers clip after it",

@@ -12,6 +12,7 @@ import torch
 
 from paceline import _compat
 from paceline._data.generators import Generators
+from paceline._state import hook_variables
 
 _SCALES = ((1e8, 1.0), (1.0, 1.0), (1e-4, 1e-4))  # Sizes of two gradients. Any limit lies below the first one.
 _TOLERANCE = 0.02  # Rounding in bfloat16 explains less.
@@ -44,10 +45,18 @@ def hooks_of(parameters: Sequence[torch.Tensor]) -> Iterator[Hook]:
                     yield Hook(parameter, function, bool(is_after))
 
 
+def first_nonlinear(hooks: Sequence[Hook]) -> Hook | None:
+    """The hooks' own variables are afterwards as before."""
+    functions = [(hook.function, getattr(_unwrapped(hook.function), "__module__", None)) for hook in hooks]
+    max_values = max((hook.parameter.numel() for hook in hooks), default=0)
+    with _compat.without_operator_modes(), hook_variables.preserved(functions, max_values):
+        return next((hook for hook in hooks if not is_linear(hook)), None)
+
+
 def is_linear(hook: Hook) -> bool:
     """Calls the hook with made-up gradients. The mean of its results must be its result for their mean.
 
-    A hook that raises an exception for large values changes no gradient there.
+    A hook that raises an exception or exits for large values changes no gradient there.
     """
     parameter, generator = hook.parameter, torch.Generator().manual_seed(0)
     largest = torch.finfo(parameter.dtype).max / 16
@@ -55,7 +64,7 @@ def is_linear(hook: Hook) -> bool:
         noise = [torch.randn(parameter.shape, generator=generator, device="cpu").to(parameter) for _ in range(2)]
         for scales in _SCALES:
             first, second = (values * min(scale, largest) for values, scale in zip(noise, scales))
-            with contextlib.suppress(Exception):
+            with contextlib.suppress(Exception, SystemExit):
                 of_mean = _call(hook, (first + second) / 2)
                 mean = (_call(hook, first) + _call(hook, second)) / 2
                 if (of_mean - mean).norm() > _TOLERANCE * mean.norm():

@@ -78,7 +78,7 @@ class OpenPhase:
             whole_gradients,
         ]
         if setup.has_own_loop and sharing.may_divide:
-            self.watchers.append(SampleCounts(setup, sharing))
+            self.watchers.append(SampleCounts(setup, replica, sharing))
         if isinstance(setup.order, RowStream):
             self.watchers.append(SameBatches(setup, setup.order, notes, sharing))
         if backend.replicates:

@@ -45,6 +45,7 @@ class Books(Watcher):
         self._has_trained = self._has_trained_in_loop = False
         self._untrained_parts = 0  # Windows of the open loop that have lacked samples, and were not trained.
         self._has_skipped_part = self._skips_by_size = self._has_lost_batch = False
+        self._dropped = ""  # Entry of a part without a step. The servers first check if it only accumulates.
 
     def take_batch(self, last: Step) -> None:
         """The script asks for the batch after this window."""
@@ -53,8 +54,7 @@ class Books(Watcher):
         if last.has_trained:
             self._has_trained = self._has_trained_in_loop = True
             if window.trains and is_part and setup.settings.policy and not (last.has_stepped or last.has_updated):
-                text = _entry(len(window.iterations), last.backward_passes, 0)
-                self._report(Effect.DIFFERENCE, "skipped_part", f"{text}, and the other workers' parts still count")
+                self._dropped = _entry(len(window.iterations), last.backward_passes, 0)
             return
         self._untrained_parts += is_part or not window.counts
         if self._replica.optimizers and not last.has_stepped and self._may_differ_alone(last):
@@ -110,7 +110,10 @@ class Books(Watcher):
 
     def after_window(self, step: Step) -> None:
         """Reports a batch that all workers have skipped, if the script has ever trained one whose part it skipped."""
-        window = step.window
+        window, dropped, self._dropped = step.window, self._dropped, ""
+        if dropped:
+            fix = "call optimizer.step() after each backward(), and limit large gradients with clip_grad_norm_"
+            self._sharing.stop("skipped_part", f"{dropped}, but the other workers' parts would count", fix, since=None)
         if window.kind is Kind.WHOLE_REPEAT:
             self._skips_by_size |= self._has_skipped_part and not step.has_skipped
             self._has_skipped_part = False

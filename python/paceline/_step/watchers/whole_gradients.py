@@ -36,11 +36,12 @@ class WholeGradients(Watcher):
         if self._next_hook == RemovableHandle.next_id or not (step.backward_passes and self._sharing.may_divide):
             return
         self._next_hook = RemovableHandle.next_id
-        for hook in () if self._setup.settings.is_main_now else gradient_hooks.hooks_of(self._model.parameters):
-            if (key := (id(hook.parameter), hook.code)) not in self._tested and not gradient_hooks.is_linear(hook):
-                cause = f"{hook} changes the gradient of {self._model.name_of(hook.parameter)}"
-                self._sharing.stop("gradient_hook", f"{cause}, and would see only a part of a batch", _HOW_TO_CLIP)
-            self._tested.add(key)
+        hooks = () if self._setup.settings.is_main_now else gradient_hooks.hooks_of(self._model.parameters)
+        new = {key: hook for hook in hooks if (key := (id(hook.parameter), hook.code)) not in self._tested}
+        self._tested.update(new)
+        if new and (hook := gradient_hooks.first_nonlinear(list(new.values()))):
+            cause = f"{hook} changes the gradient of {self._model.name_of(hook.parameter)}"
+            self._sharing.stop("gradient_hook", f"{cause}, and would see only a part of a batch", _HOW_TO_CLIP)
 
     end_window = before_update
 
