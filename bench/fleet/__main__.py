@@ -6,6 +6,7 @@
     python bench/fleet --chart --rounds 3       gives the chart's bars three runs, which are new for Paceline
     python bench/fleet --only fault             measures one row again, except for cells that other rows share
     python bench/fleet --match paceline         measures only the cells whose command contains "paceline" again
+    python bench/fleet --only four --method DDP measures only these methods of the tables again, also in shared cells
     python bench/fleet --publish                only writes the tables and the chart
     python bench/fleet --only link --steps 20   makes a short trial, and saves nothing
 
@@ -34,6 +35,7 @@ def parse_arguments() -> argparse.Namespace:
     scope.add_argument("--chart", action="store_true", help="only the bars of the README's chart")
     scope.add_argument("--only", nargs="+", choices=ROWS, metavar="ROW", help="any of: %(choices)s")
     parser.add_argument("--match", nargs="+", metavar="TEXT", help="only cells whose command contains such a text")
+    parser.add_argument("--method", nargs="+", metavar="NAME", help='only methods of these names, or "one machine"')
     parser.add_argument("--rounds", type=int, default=1, help="runs of each cell and seed (default: %(default)s)")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--resume", action="store_true", help="keep the saved runs")
@@ -42,24 +44,37 @@ def parse_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
+def cells_named(names: list[str]) -> set[Cell]:
+    jobs = [job for row in ROWS.values() for job in row.jobs]
+    methods = [method for job in jobs for method in ({"one machine": job.alone} | job.methods).items()]
+    if unknown := set(names) - {name for name, _ in methods}:
+        sys.exit(f"No row has the method {min(unknown)!r}. The methods are: {'; '.join(dict(methods))}")
+    return {cell for name, cell in methods if name in names}
+
+
 def chosen_cells(args: argparse.Namespace) -> list[Cell]:
     cells = Results.load().chart_cells() if args.chart else cells_of([ROWS[name] for name in args.only or ROWS])
     chosen = [cell for cell in cells if not args.match or any(text in cell.command for text in args.match)]
+    if args.method:
+        named = cells_named(args.method)
+        chosen = [cell for cell in chosen if cell in named]
     if not chosen:
-        sys.exit(f"--match selects no cell. The commands are: {', '.join(sorted({cell.command for cell in cells}))}")
+        sys.exit(
+            f"The options select no cell. The commands are: {', '.join(sorted({cell.command for cell in cells}))}"
+        )
     return chosen
 
 
 def results_to_keep(args: argparse.Namespace) -> Results:
     if args.resume:
         return Results.load()
-    if not args.chart and not args.only and not args.match:
+    if not args.chart and not args.only and not args.match and not args.method:
         return Results({})
     outdated = set(chosen_cells(args))
     if args.chart:
         # The rivals and one machine run no code of Paceline. Their runs stay, because they decide which rival is best.
         outdated &= {cell for panel in CHART for cell in panel.methods.values()}
-    elif args.only:
+    elif args.only and not args.method:
         outdated -= set(cells_of([row for name, row in ROWS.items() if name not in args.only]))
     results = Results.load()
     for cell in outdated:

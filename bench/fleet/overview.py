@@ -170,13 +170,14 @@ def optional_column(field: str, measured: list[float]) -> str:
 
 
 def real_size_table(results: Results) -> str:
-    """Has a column for each row of real size, because all these rows have the same methods."""
+    """Has a column for each row of real size, because these rows have most methods in common."""
     columns = [{"one machine": row.alone} | row.methods for row in REAL_SIZE_ROWS.values()]
     cells = [cell for column in columns for cell in column.values()]
     if not any(cell.key in results.runs for cell in cells):
         return "These rows have not run yet."
     head = ["method", *(f"{row.title} (`{name}`)" for name, row in REAL_SIZE_ROWS.items())]
-    lines = [[name, *(step_text(column[name], results) for column in columns)] for name in columns[0]]
+    names = dict.fromkeys(name for column in columns for name in column)
+    lines = [[name, *(step_text(one[name], results) if name in one else "" for one in columns)] for name in names]
     completed = [cell for cell in cells if results.completed(cell)] or cells
     return (
         f"{live.table(head, lines)}\n\n"

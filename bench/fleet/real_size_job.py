@@ -1,6 +1,7 @@
 """A model with GPT-2's tensors that computes nothing. Its gradients lie ready, and a paced device gives it its time.
 
 measure.py starts this job on each host, and ends it when the first host has timed its steps. The job has no loss.
+Under autocast its activations have bfloat16, and its weights and gradients float32, as in a real model.
 """
 
 import json
@@ -40,6 +41,8 @@ class IdleLayer(nn.Module):
         self.gradients = [weight.detach() * (GRADIENT_SCALE / WEIGHT_SCALE) for weight in self.weights]
 
     def forward(self, hidden: torch.Tensor) -> Any:
+        if torch.is_autocast_enabled("cpu"):  # A matrix product would do that.
+            hidden = hidden.to(torch.get_autocast_dtype("cpu"))
         return ReadyGradients.apply(hidden, self, *self.weights)
 
 
@@ -58,7 +61,7 @@ class IdleGpt(nn.Module):
         hidden: torch.Tensor = self.embeddings(samples)
         for layer in self.layers:
             hidden = layer(hidden)
-        return hidden.mean()
+        return hidden.float().mean()
 
 
 def main() -> None:
@@ -95,7 +98,9 @@ def main() -> None:
         print(f"{now:.2f} s: step {step}, {len(samples)} samples", flush=True)
         if args.host == 0 and (result := timer.begin_iteration(now, step, len(samples))):
             (args.folder / "result.json").write_text(json.dumps(result))
-        model(samples).backward()
+        with torch.autocast("cpu", torch.bfloat16, enabled=not cell.lacks_autocast):
+            loss = model(samples)
+        loss.backward()
         optimizer.step()
         optimizer.zero_grad()
 

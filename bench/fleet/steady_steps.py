@@ -32,7 +32,8 @@ def limits_for(cell: Cell, period: int | None) -> tuple[Limit, Limit]:
         return Limit(MIN_STEPS), Limit(period * math.ceil(cell.steps / period))
     timed = Limit(cell.steps, MAX_TIMED_SECONDS)
     if cell.tool == "paceline run":
-        return PACELINE_WARM_UP if cell.options else LOCKSTEP_WARM_UP, timed
+        has_audits = "--sync" not in cell.options and "--merge" not in cell.options
+        return LOCKSTEP_WARM_UP if has_audits else PACELINE_WARM_UP, timed
     return Limit(MIN_STEPS), timed
 
 

@@ -277,6 +277,17 @@ def test_the_model_of_real_size_neither_computes_nor_copies_a_gradient(load):
         assert [weight.grad.data_ptr() for weight in model.parameters()] == ready
 
 
+@pytest.mark.parametrize("has_autocast", [False, True])
+def test_the_model_of_real_size_has_the_types_of_a_real_one(load, has_autocast):
+    model, types = load("real_size_job").IdleGpt(width=4, layers=1), []
+    model.layers[0].register_forward_hook(lambda _, __, output: types.append(output.dtype))
+    with torch.autocast("cpu", torch.bfloat16, enabled=has_autocast):
+        loss = model(torch.ones(3))
+    loss.backward()
+    assert types == [torch.bfloat16 if has_autocast else torch.float32]
+    assert {weight.grad.dtype for weight in model.parameters()} == {torch.float32}
+
+
 @pytest.mark.parametrize("samples, seconds, backward", [(96, 1.6, 0.8 / 3), (36, 0.6, 0.8 / 3), (12, 0.2, 0.4 / 3)])
 def test_only_the_last_micro_batch_has_a_backward_pass_to_overlap(load, monkeypatch, samples, seconds, backward):
     waits, rows, device = [], load("rows"), load("device")
@@ -349,9 +360,10 @@ def test_rows_without_a_loss_need_no_reference_and_say_that_they_measure_only_ti
 
     assert measured == [*cells, slow["DynamicSSP"]]
     lines = overview.real_size_table(results).splitlines()
-    assert "| one machine | 1.00x, 2.00 s | 1.00x, 2.00 s | 1.00x, 2.00 s |" in lines
-    assert "| lockstep (default) | 1.25x, 1.60 s | 1.25x, 1.60 s | 1.00x, 2.00 s, alone |" in lines
-    assert "| DynamicSSP | 1.25x, 1.60 s | 1.25x, 1.60 s | failed |" in lines
+    assert "| one machine | 1.00x, 2.00 s | 1.00x, 2.00 s | 1.00x, 2.00 s | 1.00x, 2.00 s |" in lines
+    assert "| lockstep (default) | 1.25x, 1.60 s | 1.25x, 1.60 s | 1.00x, 2.00 s, alone | 1.25x, 1.60 s |" in lines
+    assert "| DynamicSSP | 1.25x, 1.60 s | 1.25x, 1.60 s | failed |  |" in lines
+    assert "| lockstep, Gloo |  |  |  | 1.25x, 1.60 s |" in lines
     assert "time only" in lines[-1]
     assert overview.summary(results) == summary
     sentence = overview.caption(results).removeprefix(caption)
@@ -368,11 +380,29 @@ def test_the_readme_compares_lockstep_with_hand_tuned_and_plain_ddp(load):
     assert "hand-tuned shares of the batch, reaches 2.40x, and plain DDP 1.20x" in sentence
 
 
-def test_every_cell_has_run(load):
-    rows, runs = load("rows"), load("results").Results.load().runs
-    cells = rows.cells_of(list(rows.ROWS.values()))
-    missing = [cell.key for cell in cells if cell.key not in runs]
+def test_every_training_has_run_and_each_other_gap_shows(load):
+    rows, results = load("rows"), load("results").Results.load()
+    missing = [cell.key for cell in rows.cells_of(list(rows.TRAINING_ROWS.values())) if cell.key not in results.runs]
     assert not missing, "run bench/fleet --resume"
+    cells = [cell for row in rows.REAL_SIZE_ROWS.values() for cell in row.methods.values()]
+    gaps = sum(cell.key not in results.runs for cell in cells)
+    assert load("overview").real_size_table(results).count("not measured") == gaps
+
+
+def test_single_methods_of_a_row_run_again_and_all_other_results_stay(load, monkeypatch, tmp_path):
+    saved, row, measured = load("results"), load("rows").ROWS["124m_10g"], []
+    old = saved.Results.load()
+    monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
+    monkeypatch.setattr(load("overview"), "publish", load("overview").sections)
+    entry = {"seconds": 1, "first host's share": 0.5}
+    monkeypatch.setattr(load("measure"), "measure", lambda cell, seed: measured.append(cell) or entry)
+    options = ["--only", "124m_10g", "--method", "one machine", "lockstep (default)", "--rounds", "2"]
+    monkeypatch.setattr(sys, "argv", ["fleet", *options])
+    old.save()
+    runpy.run_path(str(ROOT / "bench/fleet/__main__.py"))["main"]()
+    cells = [row.alone, row.methods["lockstep (default)"]]
+    assert measured == [*cells, *reversed(cells)]
+    assert saved.Results.load().runs == old.runs | {cell.key: [entry | {"seed": 1}] * 2 for cell in cells}
 
 
 def test_the_pages_show_the_saved_results(load):
