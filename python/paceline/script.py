@@ -442,7 +442,7 @@ def state(**variables: Any) -> Any:
     the main worker's place, gets them.
 
     Call it before the training loop. It declares that the loop keeps no other count, so write `while state.step < n`
-    and not `for step in range(n)`. Loop over `epochs`, if there are any. docs/how-to/resume.md has an example.
+    and not `for step in range(n)`. Loop over `epochs`, if there are any. docs/how-to/pytorch.md has an example.
 
     Parameters
     ----------

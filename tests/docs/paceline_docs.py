@@ -45,12 +45,9 @@ def in_table(text):
 
 
 def policies_table():
-    lines = ["| spelling | example | what it does | source |", "|---|---|---|---|"]
+    lines = ["| spelling | what it does |", "|---|---|"]
     for p in policies():
-        lines.append(
-            f"| [`{in_table(p['spec'])}`](../../{p['file']}) | `{p['example']}` | {in_table(p['doc'])} | "
-            f"{p['source']} |"
-        )
+        lines.append(f"| [`{in_table(p['spec'])}`](../../{p['file']}) | {in_table(p['doc'])} |")
     return lines
 
 
