@@ -92,7 +92,7 @@ def test_the_long_job_has_the_best_learning_rate_of_one_machine(load):
 def test_the_long_job_never_trains_on_its_held_out_text(load):
     torch.manual_seed(1)
     held_out, training = load("job").load_texts(load("rows").LONG_JOB)
-    trained = bytes(training.flatten().tolist())
+    trained = set(map(bytes, training.tolist()))
     assert len(held_out) > 500
     assert not [text for text in map(bytes, held_out.tolist()) if text in trained]
 
