@@ -285,12 +285,13 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   stats.workers = {{.steps = 9, .applied = {.samples = 9}, .machine = "box"},
                    {.machine = "laptop"}};
   stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
-  EXPECT_THAT(closing_lines(script, stats, "m"),
-              testing::ElementsAre("steps:    640 in 10.0s, 1 of 2 workers",
-                                   "alerts:   `paceline status` lists 1",
-                                   "verdict:  same as one machine, as far as checked "
-                                   "(no samples missing, no audit needed)",
-                                   "model:    m"));
+  EXPECT_THAT(
+      closing_lines(script, stats, "m"),
+      testing::ElementsAre("steps:    640 in 10.0s, 1 of 2 workers",
+                           "alerts:   `paceline status` lists 1", "lost:     worker 1: killed",
+                           "verdict:  same as one machine, as far as checked "
+                           "(no samples missing, no audit needed)",
+                           "model:    m"));
   stats.workers[1].applied.samples = 1;
 
   const Json summary = summary_json(script, stats, {.saved = {.model = "m"}});
