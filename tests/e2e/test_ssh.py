@@ -45,10 +45,10 @@ model, optimizer, loader = paceline.prepare(
 )
 for epoch in paceline.epochs(100_000):
     for batch in loader:
-        if not paceline.is_main():  # A worker that catches up passes through epochs, but gets no batches.
-            (shared / "follows").touch()
         optimizer.zero_grad()
         model(batch).square().mean().backward()
+        if not paceline.is_main() and paceline.should_step():  # A worker that lacks the model gets dummy batches.
+            (shared / "follows").touch()
         optimizer.step()
     (shared / f"trains-{paceline.rank()}").touch()
     if paceline.is_main() and (shared / "enough").exists():
