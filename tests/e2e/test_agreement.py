@@ -72,7 +72,8 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         run.terminate()
         errors = run.communicate(timeout=300)[1]
     doubt = r"the version of timm is \w+ on \S+, but \w+ on the first machine"
-    assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [1] * 5, errors
+    # The closing lines repeat why the first worker was refused.
+    assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [2, 2, 2, 2, 1], errors
     assert len(re.findall(doubt, accepted.communicate(timeout=300)[1])) == 1
 
 
