@@ -40,7 +40,9 @@ void GainCheck::record(Time now, double seconds, bool is_typical, Alone alone) {
   if (alone.timed && kClearGain * shared < whole) return;
   // If sharing seems to lose, whole steps cost nothing, and are due at once.
   if (!timed_) {
-    const double pause = next_pause(static_cast<double>(kFewSteps) * (whole - shared));
+    // Until a whole step is timed, the doubt is too large to wait for the sake of its exchange.
+    const double cost = whole - shared + (alone.timed ? alone.exchange : 0);
+    const double pause = next_pause(static_cast<double>(kFewSteps) * cost);
     if (to_seconds(now - since_) < pause) return;
     pause_ = std::max(pause, static_cast<double>(kTrialSteps) * shared);
   }

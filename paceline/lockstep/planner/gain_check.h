@@ -31,6 +31,7 @@ class GainCheck {
   struct Alone {
     double estimated = 0;
     std::optional<double> timed = {};
+    double exchange = 0;  // Its additional time while the others stay in the plan.
   };
 
   // Call it for each step of a plan with several workers. A step that is not typical, such as an

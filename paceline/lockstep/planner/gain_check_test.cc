@@ -45,6 +45,14 @@ TEST_F(Gain, ASmallGainStaysAndItsTimingsGetRarer) {
   EXPECT_LT(whole_steps, 40);
 }
 
+TEST_F(Gain, ATimingWaitsUntilTheExchangesOfItsWholeStepsHardlyMatter) {
+  alone.exchange = 0.5;
+  train(90, 0.9);
+  EXPECT_EQ(whole_steps, 0) << "three whole steps would lose 1.8 s of 81 s";
+  train(20, 0.9);
+  EXPECT_EQ(whole_steps, 3);
+}
+
 TEST_F(Gain, SlowerSharingEndsAndIsTriedAgainAfterPausesThatDouble) {
   EXPECT_LT(train(10'000, 1.3), 1.01 * 10'000);
   ASSERT_GE(tries.size(), 3U);

@@ -130,7 +130,8 @@ void Scheduler::check_gain(const ClosedRound& closed, std::span<const Candidate>
   if (planner_input_.user.wants_all_workers() || !seconds_alone(planner_input_, workers)) return;
   if (main == workers.end() || !plan_.trains(main->id)) return;
   const GainCheck::Alone alone{Estimator(planner_input_, workers).alone,
-                               run_.step_times.whole_step(main->id)};
+                               run_.step_times.whole_step(main->id),
+                               closed.exchange_seconds.value_or(0)};
   const bool is_typical =
       !closed.is_audit && !closed.has_new_sizes && !planner_input_.backends.is_forming;
   // The main worker would have its validations and its stalls alone too.
