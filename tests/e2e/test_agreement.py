@@ -72,8 +72,9 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         run.terminate()
         errors = run.communicate(timeout=300)[1]
     doubt = r"the version of timm is \w+ on \S+, but \w+ on the first machine"
-    # The closing lines repeat why the first worker was refused.
-    assert [len(re.findall(pattern, errors)) for pattern in (*reasons, doubt)] == [2, 2, 2, 2, 1], errors
+    # The closing lines repeat the refusal only if the second host has reported its worker's end before it left.
+    news = re.sub("(?m)^paceline: lost: .*", "", errors)
+    assert [len(re.findall(pattern, news)) for pattern in (*reasons, doubt)] == [1] * 5, errors
     assert len(re.findall(doubt, accepted.communicate(timeout=300)[1])) == 1
 
 
