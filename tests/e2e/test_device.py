@@ -245,6 +245,12 @@ assert (
 """
 
 
+def run_code(code, monkeypatch):
+    """PyTorch aborts if Python shuts down before a device's thread has freed the last backward pass."""
+    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
+    subprocess.run([sys.executable, "-c", f"{code}\nimport os\nos._exit(0)"], check=True)
+
+
 # The backend stands in for NCCL, with a second worker that has the same gradient.
 ALL_REDUCE = """
 import collections
@@ -290,8 +296,7 @@ assert "different types" in str(group.fail.call_args)
 
 
 def test_an_all_reduce_keeps_16_bits_and_waits_for_no_segment(monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
-    subprocess.run([sys.executable, "-c", ALL_REDUCE], check=True)
+    run_code(ALL_REDUCE, monkeypatch)
 
 
 # The means of the eight buckets arrive one by one.
@@ -324,13 +329,11 @@ assert all((own.grad.cpu() == 2).all() for own in weights)
 
 
 def test_an_early_mean_costs_no_wait(monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
-    subprocess.run([sys.executable, "-c", EARLY_MEANS], check=True)
+    run_code(EARLY_MEANS, monkeypatch)
 
 
 def test_only_messages_cross_and_doctor_finds_a_missing_wait(monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
-    subprocess.run([sys.executable, "-c", COPIES], check=True)
+    run_code(COPIES, monkeypatch)
 
 
 def test_many_tensors_need_few_operators_on_the_device(monkeypatch):
