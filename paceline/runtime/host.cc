@@ -658,13 +658,14 @@ void Host::end_children() {
   });
 }
 
-// Names the user's processes that are still there. A run that has ended well, or has failed before
-// its first step, leaves only processes whose work nobody needs.
+// Names the user's processes that are still there. A run that has ended well, has failed before its
+// first step, or has refused its script leaves only processes whose work nobody needs.
 void Host::report_kills() {
   const std::optional<cluster::RunEnd>& stopping = view_.map->stopping;
   const bool is_stopped =
       is_stop_request(exit_->exit_code) || (stopping && is_stop_request(stopping->exit_code));
   if (!options_.config.is_script() || !(is_stopped || exit_->is_script_cut_short)) return;
+  if (exit_->error && refusals_.explain(exit_->error->what)) return;
   std::set<int> others;
   for (const os::ProcessInfo& process : os::all_processes()) {
     if (process.parent == os::process_id()) others.insert(process.pid);

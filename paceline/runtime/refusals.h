@@ -46,6 +46,9 @@ class Refusals {
   bool holds_reason_of_main() const {
     return std::ranges::any_of(entries_, &Entry::is_held_of_main);
   }
+  bool explain(const std::string& error) const {
+    return holds_reason_of_main() || are_quoted_in(error);
+  }
   // Returns the refusal that has ended the run with this error, if any.
   std::optional<std::string> take_reason_of(const std::string& error) {
     auto entry = std::ranges::find_if(entries_, &Entry::is_held_of_main);

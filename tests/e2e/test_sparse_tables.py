@@ -172,6 +172,14 @@ def test_a_refusal_shows_its_reason_and_no_lost_worker(tmp_path, text, options, 
 
 
 @pytest.mark.full
+@pytest.mark.cold
+def test_a_refusal_stays_the_only_news_if_the_script_leaves_a_process(tmp_path):
+    child = "import subprocess\nsubprocess.Popen(['tail', '-f', '/dev/null'])\n"
+    done = run(tmp_path, child + script(job("sgd", "model.users.weight.data[users] *= 0.9")), "--sync", "bsp")
+    assert "has changed the parameter" in done.stderr and "killing" not in done.stderr, done.stderr
+
+
+@pytest.mark.full
 def test_a_checkpoint_reveals_a_change_of_a_row_that_no_batch_touches(tmp_path):
     text = script(job("sgd", "model.users.weight.data[1] *= paceline.steps() < 5"), epochs=100_000)
     done = run(tmp_path, text, "--sync", "bsp", "--set", "run.checkpoint_every=1")
