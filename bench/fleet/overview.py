@@ -5,7 +5,7 @@ from statistics import mean, median
 import chart
 import live
 from results import Results
-from rows import CHART_WEIGHTS, DDP, LOCKSTEP, REAL_SIZE_ROWS, TRAINING_ROWS, Cell, Row, hand_tuned
+from rows import CHART_WEIGHTS, LOCKSTEP, REAL_SIZE_ROWS, TRAINING_ROWS, Cell, Row
 
 PAGE = "docs/explanation/speedup.md"
 NO_RESULTS = "The benchmark has not run yet."
@@ -13,6 +13,7 @@ PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
   <img src="docs/pictures/fleet-light.svg" alt="Speed-ups over one machine">
 </picture>"""
+HEADLINE_METHODS = "DDP", "Streaming DiLoCo", LOCKSTEP[0], "DynamicSSP"
 # A table has these columns only if a run of its row has the field.
 OPTIONAL_COLUMNS = {
     "max staleness": lambda updates: f"{updates:.0f}",
@@ -35,6 +36,7 @@ def publish(results: Results) -> None:
 def sections(results: Results) -> list[tuple[str, str, str]]:
     """Returns the page, the marker and the text of each generated section."""
     return [
+        ("README.md", "real size headlines", headline_table(results)),
         ("README.md", "fleet chart", f"{PICTURE}\n\n{caption(results)}" if results.runs else NO_RESULTS),
         (PAGE, "fleet summary", summary(results) if results.runs else NO_RESULTS),
         (PAGE, "fleet table", tables(results) if results.runs else NO_RESULTS),
@@ -65,33 +67,21 @@ def caption(results: Results) -> str:
     return (
         f"Each bar shows {runs_of(results.chart_cells(), results)} of a short job "
         f"({CHART_WEIGHTS}, steps of {step_times[0]:g} to {step_times[-1]:g} s), which flatters stale gradients. "
-        f"{ddp_sentence(results)}"
         f"Lockstep is slower than the best rival "
-        f"in [{sum(ratio < 1 for ratio in ratios)} of {len(ratios)} trainings]({PAGE}).{real_size_sentence(results)}"
+        f"in [{sum(ratio < 1 for ratio in ratios)} of {len(ratios)} trainings]({PAGE})."
     )
 
 
-def ddp_sentence(results: Results) -> str:
-    methods = TRAINING_ROWS["four"].methods
-    cells = [methods[name] for name in (LOCKSTEP[0], hand_tuned()[0], DDP[0])]
-    if any(map(results.missing_for, cells)):
-        return ""
-    default, tuned, plain = map(results.speedup_text, cells)
-    return (
-        f"On four unequal hosts, lockstep reaches {default}. Its rival there, DDP with hand-tuned shares "
-        f"of the batch, reaches {tuned}, and plain DDP {plain}. "
-    )
+def headline_table(results: Results) -> str:
+    """Has a line for each row of real size under autocast, with the best form of each method."""
 
+    def best_text(row: Row, method: str) -> str:
+        forms = [cell for name, cell in row.methods.items() if name.startswith(method)]
+        return results.speedup_text(max(forms, key=results.score))
 
-def real_size_sentence(results: Results) -> str:
-    row = REAL_SIZE_ROWS["124m_10g"]
-    default, rival = row.methods[LOCKSTEP[0]], results.best_of("rival", row)
-    if results.missing_for(default) or results.missing_for(rival):
-        return ""
-    return (
-        f" With [{row.title}]({PAGE}#models-of-real-size) and {row.alone.batch_ms / 1000:g} s steps, it reaches "
-        f"{results.speedup_text(default)} against {row.name_of(rival)}'s {results.speedup_text(rival)} (time only)."
-    )
+    rows = [row for row in REAL_SIZE_ROWS.values() if not row.methods[LOCKSTEP[0]].lacks_autocast]
+    lines = [[row.title, *(best_text(row, method) for method in HEADLINE_METHODS)] for row in rows]
+    return live.table(["speed-up", *HEADLINE_METHODS], lines)
 
 
 def summary(results: Results) -> str:

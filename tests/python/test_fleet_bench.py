@@ -351,7 +351,7 @@ def test_rows_without_a_loss_need_no_reference_and_say_that_they_measure_only_ti
 
     trainings = {key: runs for key, runs in saved.Results.load().runs.items() if rows.GPT_124M.script not in key}
     results = saved.Results(trainings)
-    caption, summary = overview.caption(results), overview.summary(results)
+    summary = overview.summary(results)
     assert overview.real_size_table(results) == "These rows have not run yet."
     monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
     monkeypatch.setattr(load("measure"), "measure", measure)
@@ -366,18 +366,10 @@ def test_rows_without_a_loss_need_no_reference_and_say_that_they_measure_only_ti
     assert "| lockstep, Gloo |  |  |  | 1.25x, 1.60 s |" in lines
     assert "time only" in lines[-1]
     assert overview.summary(results) == summary
-    sentence = overview.caption(results).removeprefix(caption)
-    assert "[124 million weights, two hosts, 10 Gbit/s]" in sentence
-    assert sentence.endswith("and 1.6 s steps, it reaches 1.25x against Streaming DiLoCo's 1.60x (time only).")
-
-
-def test_the_readme_compares_lockstep_with_hand_tuned_and_plain_ddp(load):
-    row = load("rows").ROWS["four"]
-    seconds = {"DDP": 20, "DDP, hand-tuned shares": 10, "lockstep (default)": 16}
-    runs = {row.methods[name].key: runs_of(time, 2) for name, time in seconds.items()}
-    sentence = load("overview").ddp_sentence(load("results").Results(runs | {row.alone.key: runs_of(24, 2)}))
-    assert "lockstep reaches 1.50x" in sentence
-    assert "hand-tuned shares of the batch, reaches 2.40x, and plain DDP 1.20x" in sentence
+    assert overview.headline_table(results).splitlines()[3:] == [
+        "| 124 million weights, two hosts, 10 Gbit/s | 1.25x | 1.60x | 1.25x | 1.25x |",
+        "| 124 million weights, two hosts, 1 Gbit/s | 1.25x | 1.60x | 1.00x | 1.25x |",
+    ]
 
 
 def test_every_training_has_run_and_each_other_gap_shows(load):
