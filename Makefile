@@ -30,6 +30,7 @@ help:
 	@echo "make test       run unit tests, simulated faults, Python tests and live tests: about 15 minutes after the demo"
 	@echo "make test-cpp   run only the C++ tests of make test, without installing PyTorch"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
+	@echo "make test-nightly  run the checks that CI has no time for; needs root and micromamba; STAGES=slow runs one stage"
 	@echo "make test-gpu   test the installed Paceline on a GPU; builds and installs nothing; ARGS goes to pytest"
 	@echo "make lint       check formatting, types and module dependencies"
 	@echo "make format     format the C++ sources"
@@ -118,6 +119,11 @@ test-full: test
 	@$(PYTEST) -m "$(MARKERS)" --ignore tests/differential
 	@.venv/bin/python -m pytest -q tests/differential
 
+# .ci/run lists these stages.
+STAGES = nightly
+test-nightly:
+	@.ci/run $(STAGES)
+
 test-gpu:
 	@$(CALLERS_PYTHON) tests/gpu $(ARGS)
 
@@ -138,4 +144,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo install reproduce bench pictures docs build wheel dist test test-cpp test-full test-gpu lint format tidy fuzz
+.PHONY: help demo install reproduce bench pictures docs build wheel dist test test-cpp test-full test-nightly test-gpu lint format tidy fuzz

@@ -1,4 +1,4 @@
-# Runs every test, also those with the marker `nightly`. This workflow has never run on GitHub.
+# Runs every test, also those that CI has no time for. This workflow has never run on GitHub.
 name: nightly
 on:
   schedule:
@@ -15,27 +15,25 @@ jobs:
 
   full:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
-      - uses: mamba-org/setup-micromamba@v2
-      - name: Run all tests as root, which the schedulers need, and start each script in a new Python
+      - name: Run CI's tests as root, which the schedulers need
         run: |
           sudo git config --system safe.directory "$PWD"
-          sudo --preserve-env=CI,PIP_EXTRA_INDEX_URL env PATH="$PATH" COLD=1 make test-full
-      - run: sudo python3 tools/check_purity.py build/release
-      - run: sudo env SEEDS_SCALE=2 .ci/run seeds
+          sudo --preserve-env=PIP_EXTRA_INDEX_URL env PATH="$PATH" .ci/run test full
 
-  asan:  # All modules, and not only those of .ci/run.
+  nightly:
     runs-on: ubuntu-24.04
     container:
       image: debian:12  # The presets use its Clang 15 and its C++ library.
-      options: --init
-    timeout-minutes: 180
+      options: --init --privileged  # Tests make network namespaces and start a kubelet.
+    timeout-minutes: 360
     steps:
+      - name: Install what the next steps need
+        run: apt-get update && apt-get install -y git make && git config --system safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
-      - run: tools/setup clang
-      - run: cmake --preset asan && cmake --build --preset asan --target unit_tests
-      - run: ctest --preset asan
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make test-nightly
