@@ -144,8 +144,8 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"train.epochs", "The budget in passes over the training set.", {0, 1e6, true}},
         train.epochs);
   visit(Key{"train.max_steps",
-            "Scripts on the parameter server: the optimizer step after which the training ends. If "
-            "unset, a script's own loop ends with its learning-rate schedule.",
+            "Scripts on the parameter server: the optimizer step after which the training ends, "
+            "unless the script ends sooner. The learning-rate schedule stays unchanged.",
             {1, 1e9}},
         train.max_steps);
   visit(Key{"train.batch_size",
