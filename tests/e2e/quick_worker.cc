@@ -140,17 +140,18 @@ class Held final : public core::GradientSource {
   std::uint64_t gradients_ = 0;
 };
 
-Result<core::Sources> sources_of(const store::RunSpec& config) {
-  const auto factory =
-      trainers::native_sources(config.model.name, config.data.name, config.data.path);
-  if (!factory) return fail(factory.error());
-  return (*factory)(config.run.seed);
+Result<std::unique_ptr<core::GradientSource>> make_source(const store::RunSpec& config) {
+  const auto train =
+      trainers::load_examples(config.data.name, config.data.path, trainers::Split::Train);
+  if (!train) return fail(train.error());
+  return trainers::native_source(config.model.name, *train, config.run.seed);
 }
 
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(const store::RunSpec& config) {
-  auto sources = sources_of(config);
-  if (!sources) return fail(sources.error());
-  return std::move(sources->evaluation);
+  const auto test =
+      trainers::load_examples(config.data.name, config.data.path, trainers::Split::Test);
+  if (!test) return fail(test.error());
+  return trainers::native_evaluation(config.model.name, *test);
 }
 
 }  // namespace
@@ -161,9 +162,9 @@ int main(int argc, char** argv) {
   const std::filesystem::path folder = argv[1];
   if (argc == 3) return runtime::run_evaluator(folder, make_evaluation);
   const auto make_worker = [&](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
-    auto sources = sources_of(config);
-    if (!sources) return fail(sources.error());
-    auto source = std::move(sources->gradients);
+    auto made = make_source(config);
+    if (!made) return fail(made.error());
+    auto source = std::move(*made);
     if (exists(folder / "../../record"))
       source = std::make_unique<Recorder>(std::move(source), folder / "gradients");
     const trainers::DataSource& data = *trainers::find_data(config.data.name).value();

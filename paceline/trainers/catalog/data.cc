@@ -441,32 +441,25 @@ Result<Dataset> load(const DataSource& source, const std::string& path, Split sp
   return data;
 }
 
-Images::Images(std::shared_ptr<const Dataset> data) : data_(std::move(data)) {
-  for (std::size_t channel = 0; channel < data_->mean.size(); ++channel) {
-    const float scale = 1 / (data_->deviation[channel] * 255);
-    const float shift = -data_->mean[channel] / data_->deviation[channel];
-    auto& levels = levels_.emplace_back();
-    for (std::size_t pixel = 0; pixel < levels.size(); ++pixel) {
-      levels[pixel] = static_cast<float>(pixel) * scale + shift;
+Examples examples_of(std::shared_ptr<const Dataset> data) {
+  // For each channel, a table of all pixel values.
+  std::vector<std::array<float, 256>> levels(data->mean.size());
+  for (std::size_t channel = 0; channel < levels.size(); ++channel) {
+    const float scale = 1 / (data->deviation[channel] * 255);
+    const float shift = -data->mean[channel] / data->deviation[channel];
+    for (std::size_t pixel = 0; pixel < levels[channel].size(); ++pixel) {
+      levels[channel][pixel] = static_cast<float>(pixel) * scale + shift;
     }
   }
-}
-
-float* Images::copy(std::uint64_t sample, float* to) const {
-  PACELINE_CHECK(sample < data_->size(), "the sample is one of the set");
-  const auto pixels = static_cast<std::size_t>(data_->shape.height * data_->shape.width);
-  const std::uint8_t* from = data_->images.data() + sample * pixels * levels_.size();
-  for (const auto& level : levels_) {
-    to = std::transform(from, from + pixels, to, [&](std::uint8_t x) { return level[x]; });
-    from += pixels;
-  }
-  return to;
-}
-
-Examples examples_of(std::shared_ptr<const Dataset> data) {
-  const auto read = [images = Images(data)](std::uint64_t sample, float* inputs) {
-    images.copy(sample, inputs);
-    return static_cast<float>(images.data().labels[sample]);
+  const auto read = [data, levels](std::uint64_t sample, float* to) {
+    PACELINE_CHECK(sample < data->size(), "the sample is one of the set");
+    const auto pixels = static_cast<std::size_t>(data->shape.height * data->shape.width);
+    const std::uint8_t* from = data->images.data() + sample * pixels * levels.size();
+    for (const auto& level : levels) {
+      to = std::transform(from, from + pixels, to, [&](std::uint8_t x) { return level[x]; });
+      from += pixels;
+    }
+    return static_cast<float>(data->labels[sample]);
   };
   return {data->shape, data->classes, data->size(), read};
 }

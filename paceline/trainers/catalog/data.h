@@ -1,6 +1,5 @@
 #pragma once
 
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -77,19 +76,6 @@ Status check_files(std::string_view name, const std::string& path);
 // Code::NotFound for a missing file, Code::Corruption for one that is not what it should be.
 Result<Dataset> load(const DataSource& source, const std::string& path, Split split);
 
-// Images gives each pixel as a model sees it: (pixel / 255 - mean) / deviation, by channel.
-class Images {
- public:
-  explicit Images(std::shared_ptr<const Dataset> data);
-  const Dataset& data() const { return *data_; }
-  // Writes the sample's [channels, height, width] floats. Returns where the next image goes.
-  float* copy(std::uint64_t sample, float* to) const;
-
- private:
-  std::shared_ptr<const Dataset> data_;
-  std::vector<std::array<float, 256>> levels_;  // For each channel, a table of all pixel values.
-};
-
 // The samples of a data set, as a model gets them. Several threads may read at once.
 struct Examples {
   Shape shape;
@@ -103,11 +89,12 @@ struct Examples {
 
   bool is_regression() const { return outputs == 1; }
 };
+// Gives each pixel as a model sees it: (pixel / 255 - mean) / deviation, by channel.
 Examples examples_of(std::shared_ptr<const Dataset> data);
 // Reads one half of a built-in data set, as load() does.
 Result<Examples> load_examples(std::string_view name, const std::string& path, Split split);
 
-// Describes the formula of Images in Python's spelling, for the user of a saved model.
+// Describes the formula of examples_of() in Python's spelling, for the user of a saved model.
 std::string describe_inputs(const DataSource& source);
 
 // --- The formats, on bytes. Views point into the bytes; nothing is copied before it is checked.

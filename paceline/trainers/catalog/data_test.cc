@@ -335,14 +335,15 @@ TEST(FashionMnist, LoadsFromThePackage) {
 }
 
 TEST(Images, AreNormalisedByChannel) {
-  const Images images(std::make_shared<const Dataset>(Dataset{.shape = {2, 1, 1},
-                                                              .classes = 2,
-                                                              .mean = {0.5F, 0.1F},
-                                                              .deviation = {0.25F, 0.5F},
-                                                              .images = {255, 0, 51, 102},
-                                                              .labels = {0, 1}}));
+  const Examples images =
+      examples_of(std::make_shared<const Dataset>(Dataset{.shape = {2, 1, 1},
+                                                          .classes = 2,
+                                                          .mean = {0.5F, 0.1F},
+                                                          .deviation = {0.25F, 0.5F},
+                                                          .images = {255, 0, 51, 102},
+                                                          .labels = {0, 1}}));
   std::array<float, 2> got{};
-  EXPECT_EQ(images.copy(1, got.data()), got.data() + 2);
+  EXPECT_EQ(images.read(1, got.data()), 1);
   EXPECT_FLOAT_EQ(got[0], -1.2F);
   EXPECT_FLOAT_EQ(got[1], 0.6F);
   EXPECT_EQ(describe_inputs(*find_data("cifar10").value()),

@@ -86,13 +86,11 @@ struct BaselineKernel {
   static constexpr std::size_t kRows = 4;
 #ifdef __aarch64__
   static constexpr std::size_t kColumns = 16;
-  static constexpr bool kIsFused = true;
   static void multiply_add(float left, const float* right, Vector& sum) {
     sum = vfmaq_n_f32(sum, load4(right), left);
   }
 #else
   static constexpr std::size_t kColumns = 12;
-  static constexpr bool kIsFused = false;
   static void multiply_add(float left, const float* right, Vector& sum) {
     sum += left * load4(right);
   }
@@ -230,10 +228,6 @@ void multiply_blocks(const Factor& left, const Factor& right, const MatrixView<f
 }
 
 }  // namespace
-
-bool has_fused_multiply_add(InstructionSet set) {
-  return set != InstructionSet::Baseline || BaselineKernel::kIsFused;
-}
 
 void Multiplier::multiply(MatrixView<const float> left, MatrixView<const float> right,
                           MatrixView<float> out, Mode mode) {

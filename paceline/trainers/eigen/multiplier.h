@@ -8,9 +8,6 @@
 
 namespace paceline::trainers {
 
-// Returns whether the set rounds a * b + c only once. Avx2, Avx512 and NEON do.
-bool has_fused_multiply_add(InstructionSet set);
-
 // Multiplies matrices. Eigen cannot choose its instructions at run time, and a BLAS adds in another
 // order on each processor.
 //

@@ -11,6 +11,15 @@ namespace multiplier_test {
 
 using Mode = Multiplier::Mode;
 
+// Returns whether the set rounds a * b + c only once. Avx2, Avx512 and NEON do.
+bool has_fused_multiply_add([[maybe_unused]] InstructionSet set) {
+#ifdef __aarch64__
+  return true;
+#else
+  return set != InstructionSet::Baseline;
+#endif
+}
+
 std::vector<float> noise(std::size_t rows, std::size_t stride, Rng& rng) {
   std::vector<float> values(rows * stride);
   for (float& value : values) value = static_cast<float>(2 * rng.unit() - 1);

@@ -372,21 +372,4 @@ Predictor make_predictor(std::span<const Layer> layers, std::span<const float> p
   return std::bind_front(&DenseNetwork::predict, network);
 }
 
-Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,
-                                            const std::string& path) {
-  const auto source = find_data(data);
-  if (!source) return fail(source.error());
-  const auto layers = native_layers(model, (*source)->shape, (*source)->classes);
-  if (!layers) return fail(layers.error());
-  auto train = load(**source, path, Split::Train);
-  if (!train) return fail(train.error());
-  auto test = load(**source, path, Split::Test);
-  if (!test) return fail(test.error());
-  return core::SourcesFactory{
-      [name = std::string(model), train_data = std::make_shared<const Dataset>(std::move(*train)),
-       test_data = std::make_shared<const Dataset>(std::move(*test))](std::uint64_t seed) {
-        return make_native(name, train_data, test_data, seed);
-      }};
-}
-
 }  // namespace paceline::trainers

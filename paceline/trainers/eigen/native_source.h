@@ -3,7 +3,6 @@
 #include <cstdint>
 #include <memory>
 #include <span>
-#include <string>
 #include <string_view>
 
 #include "paceline/base/result.h"
@@ -31,9 +30,5 @@ Predictor make_predictor(std::span<const Layer> layers, std::span<const float> p
 // Makes sources for the simulator.
 Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,
                                   std::shared_ptr<const Dataset> test, std::uint64_t seed);
-
-// Reads the data from `path` once. All sources of the factory share it.
-Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,
-                                            const std::string& path);
 
 }  // namespace paceline::trainers

@@ -10,8 +10,8 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/hash.h"
+#include "paceline/base/instruction_set.h"
 #include "paceline/base/random.h"
-#include "paceline/trainers/eigen/multiplier.h"
 
 namespace paceline::trainers {
 namespace native_source_test {
@@ -270,7 +270,7 @@ TEST(NativeSource, HasTheSameBitsOnEveryMachine) {
     for (std::size_t i = 0; i < flat.size(); ++i) flat[i] -= 0.1F * answer.gradient[i];
   }
   EXPECT_NEAR(answer.loss, 0.55416524F, 1e-4);
-  if (!has_fused_multiply_add(supported_instruction_sets().back()))
+  if (supported_instruction_sets().back() == InstructionSet::Baseline)
     return;  // Its last bits differ.
   EXPECT_EQ(answer.loss, 0.55416524F);
   EXPECT_EQ(sha256_hex(std::as_bytes(std::span(answer.gradient))),
@@ -316,25 +316,28 @@ TEST(NativeSource, NumbersThatAreNotFiniteGoThrough) {
   EXPECT_EQ(ask(*source, flat, range(5)).gradient, before.gradient);
 }
 
-TEST(NativeSources, ShareTheDataAndNameWhatIsMissing) {
-  const auto make = native_sources("mlp_small", "synthetic", "").value();
-  const auto one = make(1).value();
-  const auto two = make(2).value();
+std::shared_ptr<const Dataset> synthetic(Split split) {
+  return std::make_shared<const Dataset>(load(*find_data("synthetic").value(), "", split).value());
+}
+
+TEST(NativeSources, ShareTheData) {
+  const auto train = synthetic(Split::Train);
+  const auto test = synthetic(Split::Test);
+  const auto one = make_native("mlp_small", train, test, 1).value();
+  const auto two = make_native("mlp_small", train, test, 2).value();
   std::vector<float> flat(one.gradients->parameter_count());
   two.gradients->initial_parameters(flat);
   EXPECT_EQ(flat, initial_values(tensors("mlp_small", {1, 8, 8}, 10).value(), 2));
   EXPECT_EQ(ask(*one.gradients, flat, {7999}).loss, ask(*two.gradients, flat, {7999}).loss);
   EXPECT_NEAR(one.evaluation->evaluate(flat)->accuracy.value(), 0.1, 0.1);
-  EXPECT_EQ(native_sources("cnn", "synthetic", "").error().code, Code::InvalidArgument);
-  EXPECT_EQ(native_sources("mlp", "synthetics", "").error().code, Code::InvalidArgument);
-  EXPECT_EQ(native_sources("mlp", "mnist", "/nowhere").error().code, Code::NotFound);
 }
 
 // The data set is made so that policies can be told apart: neither trivial nor out of reach.
 TEST(NativeSources, TheGeneratedDataNeedsAHiddenLayer) {
   std::vector<double> accuracy;
   for (const std::string model : {"softmax", "mlp_small"}) {
-    const auto pair = native_sources(model, "synthetic", "").value()(1).value();
+    const auto pair =
+        make_native(model, synthetic(Split::Train), synthetic(Split::Test), 1).value();
     std::vector<float> flat(pair.gradients->parameter_count());
     pair.gradients->initial_parameters(flat);
     for (std::uint64_t batch = 0; batch < 6 * 250; ++batch) {

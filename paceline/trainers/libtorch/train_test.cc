@@ -306,17 +306,17 @@ std::vector<std::string> native_models() {
   return names;
 }
 
-core::SourcesFactory torch_sources(const std::string& model, const std::string& data) {
+core::SourcesFactory sources_of(auto make, const std::string& model, const std::string& data) {
   const auto read = [&](Split split) {
     return std::make_shared<const Dataset>(load(*find_data(data).value(), "", split).value());
   };
-  return std::bind_front(make_torch, model, read(Split::Train), read(Split::Test));
+  return std::bind_front(make, model, read(Split::Train), read(Split::Test));
 }
 
 // Losses, gradients, accuracy, from the same beginning and after some training.
 void expect_same(const std::string& model, const std::string& data) {
-  const auto native = native_sources(model, data, "").value()(3).value();
-  const auto torch = torch_sources(model, data)(3).value();
+  const auto native = sources_of(make_native, model, data)(3).value();
+  const auto torch = sources_of(make_torch, model, data)(3).value();
   std::vector<float> parameters = initial_of(*native.gradients);
   ASSERT_EQ(parameters, initial_of(*torch.gradients));
   for (std::uint64_t step = 0; step < 40; ++step) {
@@ -346,7 +346,7 @@ TEST(Native, EqualsLibTorchOnTheGeneratedData) {
 
 // Each thread of the simulator has a pair; what it gets must not depend on which thread it is.
 TEST(Builtin, PairsShareDataAndGiveTheSameBitsOnEveryThread) {
-  const auto make = torch_sources("cnn", "synthetic");
+  const auto make = sources_of(make_torch, "cnn", "synthetic");
   const auto work = [&make](std::uint64_t seed, Answer& got) {
     const auto pair = make(seed).value();
     std::vector<float> parameters = initial_of(*pair.gradients);
