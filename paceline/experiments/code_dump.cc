@@ -6,6 +6,7 @@
 #include <system_error>
 
 #include "paceline/base/text.h"
+#include "paceline/coding/linear_code.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::experiments {
@@ -24,20 +25,9 @@ std::string row_of(const auto& values) {
 }
 
 // Each worker has a row, and each component of a partition has a column.
-std::string encode_matrix(const coding::GradientCode& code) {
-  const coding::CodeShape& shape = code.shape();
-  std::string rows;
-  for (std::uint32_t w = 0; w < shape.workers; ++w) {
-    std::vector<double> row(std::size_t{shape.partitions} * shape.components);
-    const auto held = code.partitions_of(w);
-    for (std::size_t h = 0; h < held.size(); ++h) {
-      for (std::uint32_t c = 0; c < shape.components; ++c) {
-        row[held[h] * shape.components + c] = code.encoding_of(w)[h * shape.components + c];
-      }
-    }
-    rows += row_of(row);
-  }
-  return rows;
+std::string encode_rows(const coding::GradientCode& code) {
+  const Eigen::MatrixXd matrix = coding::encode_matrix(code);
+  return join_each(matrix.rowwise(), "", [](const auto& row) { return row_of(row); });
 }
 
 }  // namespace
@@ -62,7 +52,7 @@ Status dump_code(const std::string& folder, coding::GradientCode& code, const co
   const auto write = [&](const std::string& name, const std::string& text) {
     if (ok) ok = store::write_file(fs::path(folder) / name, text);
   };
-  write("encode.csv", encode_matrix(code));
+  write("encode.csv", encode_rows(code));
   std::string sets;
   for (std::size_t i = 0; i < trial.survivor_sets.size(); ++i) {
     sets += row_of(trial.survivor_sets[i]);
