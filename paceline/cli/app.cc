@@ -105,7 +105,6 @@ std::string help_of(const Command& command) {
                         "\n", usage, "\n");
   if (command.options.front().heading.empty()) out += "\n";
   for (const Option& option : command.options) {
-    if (option.doc.empty()) continue;
     if (!option.heading.empty()) out += cat("\n", option.heading, ":\n");
     out += cat("  ", padded(option.name, width + 2), option.doc, "\n");
   }
@@ -142,7 +141,7 @@ std::string meant_option(const Command& command, const std::string& name) {
   for (const auto& [theirs, ours] : kSynonyms) {
     if (name == theirs && option_for(command, ours, {})) return ours;
   }
-  return nearest(name, visible_names(command));
+  return nearest(name, option_names(command));
 }
 
 Status unexpected_word(const Command& command, const std::string& word) {
@@ -287,11 +286,10 @@ std::vector<std::string> names_of(const Option& option) {
   return names;
 }
 
-std::vector<std::string> visible_names(const Command& command) {
+std::vector<std::string> option_names(const Command& command) {
   std::vector<std::string> names{"--help"};
-  for (const Option& option : command.options) {
-    if (!option.doc.empty()) std::ranges::move(names_of(option), std::back_inserter(names));
-  }
+  for (const Option& option : command.options)
+    std::ranges::move(names_of(option), std::back_inserter(names));
   return names;
 }
 

@@ -26,7 +26,7 @@ struct Option {
   // as "CONFIG", is a positional argument. "-- PROGRAM" is a positional argument that must follow
   // "--".
   std::string name;
-  std::string doc = {};  // Empty for an internal option, which users do not see.
+  std::string doc;
   Target target;
   bool is_required = false;
   bool takes_rest = false;  // Also takes all later arguments, whatever they look like.
@@ -57,7 +57,7 @@ struct Command {
 
 // "-n, --workers N" has the names -n and --workers. A positional argument has none.
 std::vector<std::string> names_of(const Option& option);
-std::vector<std::string> visible_names(const Command& command);
+std::vector<std::string> option_names(const Command& command);
 bool is_option_name(std::string_view word);
 // Returns true if the word after the option's name is its value.
 bool needs_value(const Option& option);

@@ -144,7 +144,7 @@ std::string complete_options(const Command& command, std::span<const std::string
   if (const std::size_t equals = typed.find('='); option && equals != typed.npos) {
     return complete_value(*option, typed, equals + 1, runs_dir);
   }
-  return answer_with({visible_names(command)}, typed);
+  return answer_with({option_names(command)}, typed);
 }
 
 int cmd_completion(const std::string& shell) {

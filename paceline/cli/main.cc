@@ -35,11 +35,6 @@ Option dashboard_option(std::optional<std::string>& address) {
           &address};
 }
 
-// The help does not list this alias of --dashboard.
-Option page_option(std::optional<std::string>& address) {
-  return {.name = "--page HOST:PORT", .target = &address};
-}
-
 Option data_option(launch::ConfigArgs& args) {
   return {"--data PATH", "A CSV or .npy file, a folder of images, or the data of PROGRAM",
           &args.data};
@@ -205,7 +200,6 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
   add_group(options, "Further settings",
             {{"--report FILE", "Writes an HTML report", &args.report},
              dashboard_option(args.dashboard),
-             page_option(args.dashboard),
              job_option(args),
              verbose_option(args.verbose)});
   return options;
@@ -277,7 +271,6 @@ std::vector<Option> run_options(launch::RunArgs& args) {
   add_group(
       options, "Further settings",
       {dashboard_option(args.dashboard),
-       page_option(args.dashboard),
        job_option(args),
        {"--split-batches auto|on|off",
         "The workers divide each batch; off: each batch stays whole (auto)", &args.split_batches},
@@ -310,7 +303,6 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
       shared.no_python,
       shared.no_attach,
       dashboard_option(args.dashboard),
-      page_option(args.dashboard),
       set_option(args.set),
       shared.step_floor,
       verbose_option(args.verbose)};
@@ -432,8 +424,7 @@ int main(int argc, char** argv) {
        {{"RUN", kLive, &watch.run},
         {"--dir DIR", kRuns, &watch.dir},
         {"--dashboard HOST:PORT", "Address of the dashboard (127.0.0.1, a free port)",
-         &watch.dashboard},
-        page_option(watch.dashboard)},
+         &watch.dashboard}},
        [&] { return cmd_watch(watch); }},
       {"status", "paceline status",
        "Prints the progress of a live run, or the results of a past run.",

@@ -180,7 +180,7 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     run = start(
         "run",
         "--open=127.0.0.1:0",
-        "--page",
+        "--dashboard",
         "0.0.0.0:0",
         "--split-batches",
         "on",

@@ -380,7 +380,7 @@ class _Machine:
     def run(self, options: list[str]) -> _State:
         address = _own_host()
         # It would listen on this node's loopback.
-        page = [] if any(option.startswith(("--dashboard", "--page")) for option in options) else ["--dashboard=off"]
+        page = [] if any(option.startswith("--dashboard") for option in options) else ["--dashboard=off"]
         self._start(
             [self._command.name, f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}"
         )
