@@ -1,27 +1,30 @@
 #pragma once
 
-#include <chrono>
 #include <cstddef>
 #include <mutex>
 
+#include "paceline/base/text.h"
+#include "paceline/launch/console/progress_bar.h"
+
 namespace paceline::experiments {
 
-// Says on standard error how many runs are done, if they take more than some seconds.
+// Shows the progress of several runs in one bar.
 class RunCounter {
  public:
-  explicit RunCounter(std::size_t all);
-  ~RunCounter();
-  RunCounter(const RunCounter&) = delete;
-  RunCounter& operator=(const RunCounter&) = delete;
-  void add(double runs);  // Any thread may add whole runs or a part of one.
+  explicit RunCounter(std::size_t all) : all_(all) {}
+
+  // Any thread may add whole runs or a part of one.
+  void add(double runs) {
+    const std::lock_guard lock(mutex_);
+    done_ += runs;
+    bar_.show(cat("simulating ", counted(all_, "run")), done_ / static_cast<double>(all_));
+  }
 
  private:
   std::mutex mutex_;
   double done_ = 0;
   std::size_t all_;
-  bool is_terminal_;
-  std::chrono::steady_clock::time_point next_;  // Time of the next print.
-  bool has_told_ = false;
+  launch::ProgressBar bar_;
 };
 
 }  // namespace paceline::experiments

@@ -461,10 +461,11 @@ def test_a_long_run_says_how_far_it_is(tmp_path):
     """On a terminal, and in one line."""
     mine, its = pty.openpty()
     words = ["sim", "--workers", "50", "--steps", "10000000", "--compare", "asp"]
-    run = subprocess.Popen([PACELINE, *words], cwd=tmp_path, stdout=subprocess.DEVNULL, stderr=its)
+    env = os.environ | {"TERM": "xterm"}
+    run = subprocess.Popen([PACELINE, *words], cwd=tmp_path, env=env, stdout=subprocess.DEVNULL, stderr=its)
     try:
         said = b""
-        while b"% is done" not in said:
+        while b"% simulating 1 run" not in said:
             assert select.select([mine], [], [], 100)[0], "nothing for 100 s"
             said += os.read(mine, 1000)
         assert said.startswith(b"\r") and b"\n" not in said

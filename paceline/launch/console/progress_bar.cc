@@ -16,7 +16,7 @@ using namespace std::chrono_literals;
 
 ProgressBar::ProgressBar()
     : is_terminal_(os::is_terminal(os::kStandardError) && variable("TERM") != "dumb"),
-      next_(std::chrono::steady_clock::now() + (is_terminal_ ? 300ms : 2s)) {}
+      next_(std::chrono::steady_clock::now() + (is_terminal_ ? 300ms : 10s)) {}
 
 ProgressBar::~ProgressBar() {
   if (is_drawn_) std::fputs("\r\033[K", stderr);
