@@ -20,57 +20,6 @@
 namespace paceline::cuda {
 namespace {
 
-constexpr int kOldestCuda = 12;  // The kernels need C++20.
-
-struct Nvrtc {
-  Api api;
-  Function<int*, int*> version{api, "nvrtcVersion"};
-  Function<Handle*, const char*, const char*, int, const char* const*, const char* const*> create{
-      api, "nvrtcCreateProgram"};
-  Function<Handle, int, const char* const*> compile{api, "nvrtcCompileProgram"};
-  Function<Handle, std::size_t*> log_size{api, "nvrtcGetProgramLogSize"};
-  Function<Handle, char*> log{api, "nvrtcGetProgramLog"};
-  Function<Handle, std::size_t*> binary_size{api, "nvrtcGetCUBINSize"};
-  Function<Handle, char*> binary{api, "nvrtcGetCUBIN"};
-  Function<Handle*> destroy{api, "nvrtcDestroyProgram"};
-};
-
-Error describe_nvrtc_error(const os::Library&, int error) {
-  return {Code::Unavailable, cat("NVRTC error ", error)};
-}
-
-// Before CUDA 12.4, NVRTC does not look for its builtins in its own folder.
-void load_builtins(const std::filesystem::path& folder, int major) {
-  std::error_code error;
-  for (const auto& file : std::filesystem::directory_iterator(folder, error)) {
-    if (file.path().filename().string().starts_with(cat("libnvrtc-builtins.so.", major)))
-      static_cast<void>(os::Library::load(file.path()));
-  }
-}
-
-// The empty folder stands for the system's search path. pip puts NVIDIA's packages beside torch/.
-std::vector<std::filesystem::path> nvrtc_folders(const std::filesystem::path& torch_folder) {
-  if (torch_folder.empty()) return {""};
-  std::vector<std::filesystem::path> folders{"", torch_folder};
-  std::error_code error;
-  for (const auto& package :
-       std::filesystem::directory_iterator(torch_folder / "../../nvidia", error))
-    folders.push_back(package.path() / "lib");
-  return folders;
-}
-
-Result<Nvrtc> load_nvrtc(int driver_major, const std::vector<std::filesystem::path>& folders) {
-  for (int major = driver_major; major >= kOldestCuda; --major) {
-    for (const std::filesystem::path& folder : folders) load_builtins(folder, major);
-    for (const std::filesystem::path& folder : folders) {
-      if (const auto library = os::Library::load(folder / cat("libnvrtc.so.", major)))
-        return Nvrtc{{*library, describe_nvrtc_error}};
-    }
-  }
-  return fail(Code::NotFound, "found no NVRTC of CUDA 12 or newer that fits the driver",
-              "add the folder of libnvrtc to LD_LIBRARY_PATH");
-}
-
 std::vector<std::string> kernel_names() {
   std::vector<std::string> names;
   boost::mp11::mp_for_each<processing::AnyKernel>([&]<typename Kernel>(const Kernel*) {
@@ -100,19 +49,18 @@ Result<std::string> read_text(Handle program, const Function<Handle, std::size_t
 
 class Compiler {
  public:
-  Compiler(const Nvrtc& nvrtc, int architecture, std::filesystem::path cache)
-      : nvrtc_(nvrtc),
-        target_(cat("--gpu-architecture=sm_", architecture)),
+  Compiler(Nvrtc nvrtc, std::filesystem::path cache)
+      : nvrtc_(std::move(nvrtc)),
+        target_(cat("--gpu-architecture=sm_", nvrtc_.architecture)),
         cache_(std::move(cache)) {}
 
   // A file of the cache has the SHA-256 of the binary, and then the binary.
   Result<std::string> binary_of(const std::string& source) const {
     if (cache_.empty()) return compile(source);
-    auto key = key_of(source);
-    if (!key) return key;
-    const std::filesystem::path file = cache_ / *key;
-    if (const auto stored = store::read_file(file); stored && stored->size() > key->size()) {
-      std::string binary = stored->substr(key->size());
+    const std::string key = key_of(source);
+    const std::filesystem::path file = cache_ / key;
+    if (const auto stored = store::read_file(file); stored && stored->size() > key.size()) {
+      std::string binary = stored->substr(key.size());
       if (stored->starts_with(sha256_hex(binary))) return binary;
     }
     return compile(source).map([&](std::string binary) {
@@ -129,12 +77,9 @@ class Compiler {
     return {target_.c_str(), "--std=c++20", "--fmad=false", "--device-as-default-execution-space"};
   }
 
-  Result<std::string> key_of(const std::string& source) const {
-    int major = 0;
-    int minor = 0;
-    if (const Status known = nvrtc_.version(&major, &minor); !known) return fail(known.error());
+  std::string key_of(const std::string& source) const {
     Sha256 hash;
-    hash.update(cat(major, ".", minor, source));
+    hash.update(nvrtc_.version + source);
     for (const char* flag : flags()) hash.update(flag);
     for (const Header& header : kernel_headers()) hash.update(header.text);
     return hash.hex();
@@ -171,11 +116,9 @@ class Compiler {
 
 }  // namespace
 
-Result<std::vector<CompiledKernel>> compile_kernels(const Properties& gpu,
-                                                    const CompilerOptions& options) {
-  const auto nvrtc = load_nvrtc(gpu.driver_major, nvrtc_folders(options.torch_folder));
-  if (!nvrtc) return fail(nvrtc.error());
-  const Compiler compiler(*nvrtc, gpu.architecture, options.cache);
+Result<std::vector<CompiledKernel>> compile_kernels(const Nvrtc& nvrtc,
+                                                    const std::filesystem::path& cache) {
+  const Compiler compiler(nvrtc, cache);
   std::vector<CompiledKernel> kernels;
   std::vector<std::future<Result<std::string>>> binaries;
   for (const std::string& name : kernel_names()) {

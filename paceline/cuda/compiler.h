@@ -4,7 +4,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/cuda/context.h"
+#include "paceline/cuda/nvrtc.h"
 
 namespace paceline::cuda {
 
@@ -28,7 +28,7 @@ struct CompiledKernel {
 };
 
 // Returns the machine code of each processing::AnyKernel, in the order of that list.
-Result<std::vector<CompiledKernel>> compile_kernels(const Properties& gpu,
-                                                    const CompilerOptions& options);
+Result<std::vector<CompiledKernel>> compile_kernels(const Nvrtc& nvrtc,
+                                                    const std::filesystem::path& cache);
 
 }  // namespace paceline::cuda

@@ -7,14 +7,22 @@
 namespace paceline::cuda {
 namespace {
 
-// Returns null for an address of the host.
-Result<std::optional<int>> ordinal_at(const Driver& driver, const void* address) {
-  constexpr std::array kAsked{kPointerMemoryType, kPointerDeviceOrdinal};
+struct Allocation {
   unsigned type = 0;
   int ordinal = 0;
-  std::array<void*, 2> answers{&type, &ordinal};
+  const std::byte* first = nullptr;
+  std::size_t size = 0;
+};
+
+// The driver leaves all zeros for memory that it does not know.
+Result<Allocation> allocation_at(const Driver& driver, const void* address) {
+  constexpr std::array kAsked{kPointerMemoryType, kPointerDeviceOrdinal, kPointerRangeStart,
+                              kPointerRangeSize};
+  Allocation found;
+  std::array<void*, 4> answers{&found.type, &found.ordinal, static_cast<void*>(&found.first),
+                               &found.size};
   return driver.pointer_attributes(kAsked.size(), kAsked.data(), answers.data(), address).map([&] {
-    return type == kDeviceMemory ? std::optional(ordinal) : std::nullopt;
+    return found;
   });
 }
 
@@ -38,9 +46,9 @@ Result<Properties> properties_of(const Driver& driver, int device) {
 
 Result<int> choose_ordinal(const Driver& driver, const GpuChoice& choice) {
   if (choice.address != nullptr) {
-    const auto ordinal = ordinal_at(driver, choice.address);
-    if (!ordinal) return fail(ordinal.error());
-    if (*ordinal) return **ordinal;
+    const auto found = allocation_at(driver, choice.address);
+    if (!found) return fail(found.error());
+    if (found->type == kDeviceMemory) return found->ordinal;
     return fail(Code::NotFound, "the model's device is no CUDA GPU");
   }
   int count = 0;
@@ -79,7 +87,15 @@ Result<std::shared_ptr<const Context>> Context::open(const GpuChoice& choice) {
 }
 
 Result<bool> Context::holds(const void* address) const {
-  return ordinal_at(driver_, address).map([&](std::optional<int> at) { return at == ordinal_; });
+  return bytes_held_from(address).map([](std::size_t bytes) { return bytes > 0; });
+}
+
+Result<std::size_t> Context::bytes_held_from(const void* address) const {
+  return allocation_at(driver_, address).map([&](const Allocation& found) -> std::size_t {
+    if (found.type != kDeviceMemory || found.ordinal != ordinal_) return 0;
+    const std::size_t before = number_of(address) - number_of(found.first);
+    return before < found.size ? found.size - before : 1;
+  });
 }
 
 Result<MemoryInfo> Context::memory() const {

@@ -1,14 +1,19 @@
 #pragma once
 
 #include <cstddef>
+#include <cstdint>
 #include <functional>
 #include <memory>
-#include <optional>
 #include <string>
 
 #include "paceline/cuda/driver.h"
 
 namespace paceline::cuda {
+
+// The number lets us compare addresses of different allocations.
+inline std::uintptr_t number_of(const void* address) {
+  return reinterpret_cast<std::uintptr_t>(address);
+}
 
 // Names a GPU by an address in its memory, or else by its UUID. Without both it names the first.
 struct GpuChoice {
@@ -37,6 +42,8 @@ class Context {
   const Driver& driver() const { return driver_; }
   const Properties& properties() const { return properties_; }
   Result<bool> holds(const void* address) const;
+  // Returns the bytes up to the end of the address's allocation, or 0 if the GPU does not hold it.
+  Result<std::size_t> bytes_held_from(const void* address) const;
   Result<MemoryInfo> memory() const;
   // Calls `work` with this context. The calling thread then gets its own back.
   Status within(const std::function<Status()>& work) const;

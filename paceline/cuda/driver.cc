@@ -3,12 +3,17 @@
 namespace paceline::cuda {
 namespace {
 
+Code code_of(int error) {
+  if (error == kOutOfMemory) return Code::Refused;
+  return error == kFailedAssert ? Code::InvalidArgument : Code::Unavailable;
+}
+
 Error describe_driver_error(const os::Library& library, int error) {
   const auto look_up =
       reinterpret_cast<int (*)(int, const char**)>(library.find("cuGetErrorString"));
   const char* text = nullptr;
   const bool is_known = look_up != nullptr && look_up(error, &text) == 0;
-  return {error == kOutOfMemory ? Code::Refused : Code::Unavailable,
+  return {code_of(error),
           cat("CUDA error: ", is_known ? std::string(text) : cat("number ", error))};
 }
 

@@ -11,7 +11,8 @@ using Handle = void*;  // Of a context, a stream, an event, a module or a functi
 using Uuid = std::array<std::byte, 16>;
 
 // The part of CUDA's driver API that Paceline calls. A device's address is a pointer here. A lack
-// of memory has Code::Refused.
+// of memory has Code::Refused. A failed assert has Code::InvalidArgument. Our kernels have no
+// asserts, so it comes from a kernel of the script, and CUDA then gives it to every caller.
 struct Driver {
   static Result<Driver> load();
 
@@ -52,11 +53,14 @@ struct Driver {
 
 // The values of cuda.h.
 inline constexpr int kOutOfMemory = 2;
+inline constexpr int kFailedAssert = 710;
 inline constexpr int kMultiprocessorCount = 16;
 inline constexpr int kCapabilityMajor = 75;
 inline constexpr int kCapabilityMinor = 76;
 inline constexpr int kPointerMemoryType = 2;
 inline constexpr int kPointerDeviceOrdinal = 9;
+inline constexpr int kPointerRangeStart = 11;
+inline constexpr int kPointerRangeSize = 12;
 inline constexpr unsigned kDeviceMemory = 2;
 inline constexpr unsigned kNonBlockingStream = 1;
 inline constexpr unsigned kBlockingEvent = 1;

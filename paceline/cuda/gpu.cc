@@ -4,17 +4,22 @@
 #include <array>
 #include <utility>
 
+#include "paceline/os/peer_memory.h"
+#include "paceline/os/shared_memory.h"
+
 namespace paceline::cuda {
 namespace {
 
-// The codec needs megabytes of scratch memory for each team.
-unsigned count_teams(const processing::Launch& launch, int multiprocessors) {
+// The codec needs megabytes of scratch memory for each team, by its largest piece. So all teams
+// together have a budget, which follows the size of the GPU and that of the launch.
+std::size_t count_teams(const processing::Launch& launch, std::size_t multiprocessors) {
   constexpr std::size_t kTeamsPerMultiprocessor = 8;
-  constexpr std::size_t kScratchPerMultiprocessor = std::size_t{1} << 18U;  // floats
-  const std::size_t fitting = kScratchPerMultiprocessor / (launch.scratch_floats + 1);
-  const std::size_t each = std::clamp<std::size_t>(fitting, 1, kTeamsPerMultiprocessor);
-  return static_cast<unsigned>(
-      std::min(launch.blocks, each * static_cast<std::size_t>(multiprocessors)));
+  constexpr std::size_t kScratchPerMultiprocessor = std::size_t{1} << 19U;  // floats
+  const std::size_t budget = std::clamp(2 * launch.floats, kScratchPerMultiprocessor,
+                                        multiprocessors * kScratchPerMultiprocessor);
+  return std::clamp<std::size_t>(
+      budget / std::max<std::size_t>(launch.scratch_floats, 1), 1,
+      std::min(launch.blocks, kTeamsPerMultiprocessor * multiprocessors));
 }
 
 Result<Handle> load_function(const Driver& driver, const CompiledKernel& kernel) {
@@ -27,16 +32,20 @@ Result<Handle> load_function(const Driver& driver, const CompiledKernel& kernel)
 
 }  // namespace
 
-Gpu::Gpu(std::shared_ptr<const Context> context, std::vector<Handle> functions, Stream stream)
+Gpu::Gpu(std::shared_ptr<const Context> context, std::string compiler,
+         std::vector<Handle> functions, Stream stream)
     : context_(std::move(context)),
       memory_(std::make_shared<Memory>(context_)),
+      compiler_(std::move(compiler)),
       functions_(std::move(functions)),
       stream_(std::move(stream)) {}
 
 Result<std::unique_ptr<Gpu>> Gpu::open(const GpuChoice& choice, const CompilerOptions& options) {
   const auto context = Context::open(choice);
   if (!context) return fail(context.error());
-  const auto kernels = compile_kernels((*context)->properties(), options);
+  const auto nvrtc = Nvrtc::load((*context)->properties(), options.torch_folder);
+  if (!nvrtc) return fail(nvrtc.error());
+  const auto kernels = compile_kernels(*nvrtc, options.cache);
   if (!kernels) return fail(kernels.error());
   std::unique_ptr<Gpu> gpu;
   const Status loaded = (*context)->within([&]() -> Status {
@@ -47,7 +56,7 @@ Result<std::unique_ptr<Gpu>> Gpu::open(const GpuChoice& choice, const CompilerOp
       functions.push_back(*function);
     }
     return Stream::make(*context).map([&](Stream stream) {
-      gpu.reset(new Gpu(*context, std::move(functions), std::move(stream)));
+      gpu.reset(new Gpu(*context, nvrtc->describe(), std::move(functions), std::move(stream)));
     });
   });
   if (!loaded) return fail(loaded.error());
@@ -56,14 +65,14 @@ Result<std::unique_ptr<Gpu>> Gpu::open(const GpuChoice& choice, const CompilerOp
 
 Status Gpu::run(processing::AnyKernel kernel, const processing::Launch& launch) {
   const Operands operands(kernel, launch.blocks);
-  return on_host(operands).and_then([&](std::vector<Operand> staged) {
+  return operands_on_host(operands, *context_).and_then([&](std::vector<Operand> staged) {
     return compute(functions_[kernel.index()], operands, Staging(std::move(staged)), launch);
   });
 }
 
 Result<bool> Gpu::run_if_resident(processing::AnyKernel kernel, const processing::Launch& launch) {
   const Operands operands(kernel, launch.blocks);
-  auto staged = on_host(operands);
+  auto staged = operands_on_host(operands, *context_);
   if (!staged) return fail(staged.error());
   if (staged->size() == operands.all().size()) return false;
   const bool is_transfer = std::holds_alternative<const kernels::Copy*>(kernel) && !staged->empty();
@@ -73,14 +82,20 @@ Result<bool> Gpu::run_if_resident(processing::AnyKernel kernel, const processing
   return done.map([] { return true; });
 }
 
-Result<std::vector<Operand>> Gpu::on_host(const Operands& operands) const {
-  std::vector<Operand> found;
-  for (const Operand& operand : operands.all()) {
-    const Result<bool> is_resident = context_->holds(operand.bytes.data());
-    if (!is_resident) return fail(is_resident.error());
-    if (!*is_resident) found.push_back(operand);
-  }
-  return found;
+Pinning Gpu::try_pinning() {
+  constexpr std::size_t kSize = std::size_t{2} << 20U;
+  const auto own = os::SharedMemory::make(kSize);
+  if (!own) return {};
+  const Payload mapped = os::map_shared(own->share(), kSize).value_or(nullptr);
+  const MutexLock lock(mutex_);
+  const Stream* const stream = &stream_;
+  Pinning pinning;
+  static_cast<void>(context_->within([&]() -> Status {
+    pinning = {stream->first_run(own->bytes()).is_pinned,
+               mapped && stream->first_run(mapped->bytes()).is_pinned};
+    return {};
+  }));
+  return pinning;
 }
 
 // A copy between the host and the device needs no kernel.
@@ -98,15 +113,21 @@ Status Gpu::transfer(const Operand& host, const Operands& of_copy) {
 
 Status Gpu::compute(Handle function, const Operands& operands, const Staging& staging,
                     const processing::Launch& launch) {
-  const unsigned teams = count_teams(launch, context_->properties().multiprocessors);
-  std::size_t blocks = launch.blocks;
-  std::size_t scratch_floats = launch.scratch_floats;
+  std::size_t teams =
+      count_teams(launch, static_cast<std::size_t>(context_->properties().multiprocessors));
+  const std::size_t team_bytes = launch.scratch_floats * sizeof(float);
   const MutexLock lock(mutex_);
-  if (Status ok = reserve_workspace(staging.size(), teams * scratch_floats * sizeof(float)); !ok)
-    return ok;
-  std::byte* const buffer = workspace_->bytes().data();
-  std::byte* scratch = buffer + staging.size();
+  const auto staged = staged_.reserve(staging.size(), staging.size());
+  if (!staged) return fail(staged.error());
+  const auto granted = scratch_.reserve(team_bytes, teams * team_bytes);
+  if (!granted) return fail(granted.error());
+  if (team_bytes > 0) teams = std::min(teams, granted->size() / team_bytes);
+
+  std::byte* const buffer = staged->data();
   staging.redirect(buffer);
+  std::size_t blocks = launch.blocks;
+  std::byte* scratch = granted->data();
+  std::size_t scratch_floats = launch.scratch_floats;
   std::array<void*, 4> arguments{operands.kernel(), &blocks, static_cast<void*>(&scratch),
                                  &scratch_floats};
   Stream* const stream = &stream_;
@@ -114,28 +135,15 @@ Status Gpu::compute(Handle function, const Operands& operands, const Staging& st
     for (const auto& [host, offset] : staging.uploads()) {
       if (Status ok = stream->upload(host, buffer + offset); !ok) return ok;
     }
-    Status launched = context_->driver().launch(function, teams, 1, 1, kTeamThreads, 1, 1, 0,
-                                                stream->handle(), arguments.data(), nullptr);
+    Status launched =
+        context_->driver().launch(function, static_cast<unsigned>(teams), 1, 1, kTeamThreads, 1, 1,
+                                  0, stream->handle(), arguments.data(), nullptr);
     if (!launched) return launched;
     for (const auto& [host, offset] : staging.downloads()) {
       if (Status ok = stream->download(buffer + offset, host); !ok) return ok;
     }
     return stream->finish();
   });
-}
-
-// It grows in few steps, because freeing it waits for all of the script's kernels.
-Status Gpu::reserve_workspace(std::size_t staged, std::size_t scratch) {
-  const std::size_t size = staged + scratch;
-  if (workspace_ && size_of(workspace_) >= size) return {};
-  constexpr std::size_t kMinWorkspace = std::size_t{2} << 20U;
-  constexpr std::size_t kUsualStaging = 5 * processing::kMaxStagedFloats;  // Bytes, with tables.
-  workspace_ = nullptr;
-  auto larger =
-      memory_->take_workspace(std::max(size + size / 8, kMinWorkspace), staged > kUsualStaging);
-  if (!larger) return fail(larger.error());
-  workspace_ = std::move(*larger);
-  return {};
 }
 
 }  // namespace paceline::cuda

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <memory>
+#include <string>
 #include <vector>
 
 #include "paceline/base/mutex.h"
@@ -8,9 +9,16 @@
 #include "paceline/cuda/memory.h"
 #include "paceline/cuda/staging.h"
 #include "paceline/cuda/stream.h"
+#include "paceline/cuda/workspace.h"
 #include "paceline/processing/processor.h"
 
 namespace paceline::cuda {
+
+// The shared memory that a GPU can copy without the CPU.
+struct Pinning {
+  bool of_own = false;
+  bool of_peers = false;  // It is read-only.
+};
 
 // Runs kernels on one CUDA GPU (ADR 41). It copies their operands on the host there and back. Any
 // thread may call its methods. After an error, results are undefined.
@@ -20,6 +28,8 @@ class Gpu {
 
   const Context& context() const { return *context_; }
   Memory& memory() { return *memory_; }
+  const std::string& compiler() const { return compiler_; }  // See Nvrtc::describe().
+  Pinning try_pinning() PACELINE_EXCLUDES(mutex_);
 
   // Both return when the results are in place. The second returns false, and runs nothing, if all
   // operands lie on the host.
@@ -27,20 +37,21 @@ class Gpu {
   Result<bool> run_if_resident(processing::AnyKernel kernel, const processing::Launch& launch);
 
  private:
-  Gpu(std::shared_ptr<const Context> context, std::vector<Handle> functions, Stream stream);
+  Gpu(std::shared_ptr<const Context> context, std::string compiler, std::vector<Handle> functions,
+      Stream stream);
 
-  Result<std::vector<Operand>> on_host(const Operands& operands) const;
   Status transfer(const Operand& host, const Operands& of_copy) PACELINE_EXCLUDES(mutex_);
   Status compute(Handle function, const Operands& operands, const Staging& staging,
                  const processing::Launch& launch) PACELINE_EXCLUDES(mutex_);
-  Status reserve_workspace(std::size_t staged, std::size_t scratch) PACELINE_REQUIRES(mutex_);
 
   std::shared_ptr<const Context> context_;
   std::shared_ptr<Memory> memory_;
+  std::string compiler_;
   std::vector<Handle> functions_;  // In the order of processing::AnyKernel.
   Mutex mutex_;
   Stream stream_ PACELINE_GUARDED_BY(mutex_);
-  MutablePayload workspace_ PACELINE_GUARDED_BY(mutex_);  // Staged operands, then scratch memory.
+  Workspace staged_ PACELINE_GUARDED_BY(mutex_){memory_};
+  Workspace scratch_ PACELINE_GUARDED_BY(mutex_){memory_};
 };
 
 }  // namespace paceline::cuda

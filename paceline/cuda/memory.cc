@@ -33,6 +33,18 @@ Result<MutablePayload> allocate(const std::shared_ptr<const Context>& context, A
 
 }  // namespace
 
+Result<MutablePayload> allocate_on_device(const std::shared_ptr<const Context>& context,
+                                          std::size_t size) {
+  auto buffer = allocate(context, kOnDevice, size);
+  const bool lacks_memory = !buffer && buffer.error().code == Code::Refused;
+  return lacks_memory ? nullptr : buffer;
+}
+
+Result<MutablePayload> allocate_pinned(const std::shared_ptr<const Context>& context,
+                                       std::size_t size) {
+  return allocate(context, kPinned, size);
+}
+
 void Memory::allow(std::size_t reserve) {
   const MutexLock lock(mutex_);
   reserve_ = reserve;
@@ -68,19 +80,12 @@ Result<MutablePayload> Memory::make(std::size_t size, std::size_t reserve) const
   const auto memory = context_->memory();
   if (!memory) return fail(memory.error());
   if (memory->free < size + reserve) return nullptr;
-  auto buffer = allocate(context_, kOnDevice, size);
-  const bool lacks_memory = !buffer && buffer.error().code == Code::Refused;
-  return lacks_memory ? nullptr : buffer;
+  return allocate_on_device(context_, size);
 }
 
-Result<MutablePayload> Memory::take_workspace(std::size_t size, bool stages_much) {
-  std::size_t reserve = 0;
-  if (stages_much) {
-    const MutexLock lock(mutex_);
-    reserve = reserve_;
-  }
-  auto buffer = make(size, reserve);
-  return buffer && *buffer == nullptr ? allocate(context_, kPinned, size) : buffer;
+std::size_t Memory::reserve() {
+  const MutexLock lock(mutex_);
+  return reserve_;
 }
 
 void Memory::give_back(MutablePayload buffer) {

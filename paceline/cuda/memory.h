@@ -10,6 +10,12 @@
 
 namespace paceline::cuda {
 
+// Returns null if the device is full.
+Result<MutablePayload> allocate_on_device(const std::shared_ptr<const Context>& context,
+                                          std::size_t size);
+Result<MutablePayload> allocate_pinned(const std::shared_ptr<const Context>& context,
+                                       std::size_t size);
+
 // Provides a GPU's memory for vectors and payloads. It reuses them, because freeing one waits for
 // all of the script's kernels. It is thread-safe, and a buffer may outlive it.
 class Memory : public std::enable_shared_from_this<Memory> {
@@ -20,10 +26,9 @@ class Memory : public std::enable_shared_from_this<Memory> {
   void allow(std::size_t reserve) PACELINE_EXCLUDES(mutex_);
   // Returns null before allow(). After the first lack of room, it only reuses buffers.
   Result<MutablePayload> take(std::size_t size) PACELINE_EXCLUDES(mutex_);
-  // Returns memory that one launch needs. It is pinned memory of the host if the device is full, or
-  // if it `stages_much` and would cut into the reserve.
-  Result<MutablePayload> take_workspace(std::size_t size, bool stages_much)
-      PACELINE_EXCLUDES(mutex_);
+
+  const std::shared_ptr<const Context>& context() const { return context_; }
+  std::size_t reserve() PACELINE_EXCLUDES(mutex_);
 
  private:
   // Returns null if the device would have fewer than `reserve` free bytes.

@@ -13,8 +13,6 @@ std::size_t aligned(std::size_t offset) {
   return (offset + kAlignment - 1) / kAlignment * kAlignment;
 }
 
-std::uintptr_t number_of(const void* address) { return reinterpret_cast<std::uintptr_t>(address); }
-
 // The operands come in the order of their addresses.
 void append(std::vector<Staging::Transfer>& transfers, const Staging::Transfer& next) {
   if (!transfers.empty()) {
@@ -28,11 +26,47 @@ void append(std::vector<Staging::Transfer>& transfers, const Staging::Transfer& 
   transfers.push_back(next);
 }
 
+bool begins_before(const Operand& operand, std::uintptr_t end) {
+  return number_of(operand.bytes.data()) < end;
+}
+
+bool touch(const Operand& first, const Operand& second) {
+  return begins_before(second, number_of(first.bytes.data()) + first.bytes.size() + 1);
+}
+
+void sort_by_address(std::vector<Operand>& operands) {
+  std::ranges::sort(operands, {}, [](const Operand& each) { return number_of(each.bytes.data()); });
+}
+
 }  // namespace
 
+// A launch has thousands of operands, which are slices of few buffers. So it asks the driver once
+// for each allocation of the device, and about both ends of each run on the host.
+Result<std::vector<Operand>> operands_on_host(const Operands& operands, const Context& context) {
+  std::vector<Operand> all(operands.all().begin(), operands.all().end());
+  sort_by_address(all);
+  std::vector<Operand> found;
+  for (auto next = all.begin(); next != all.end();) {
+    const auto held = context.bytes_held_from(next->bytes.data());
+    if (!held) return fail(held.error());
+    if (*held > 0) {
+      const std::uintptr_t end = number_of(next->bytes.data()) + *held;
+      while (next != all.end() && begins_before(*next, end)) ++next;
+      continue;
+    }
+    auto last = next;
+    while (last + 1 != all.end() && touch(last[0], last[1])) ++last;
+    const Result<bool> ends_on_device = last != next ? context.holds(last->bytes.data()) : false;
+    if (!ends_on_device) return fail(ends_on_device.error());
+    if (*ends_on_device) last = next;
+    found.insert(found.end(), next, last + 1);
+    next = last + 1;
+  }
+  return found;
+}
+
 Staging::Staging(std::vector<Operand> operands) : operands_(std::move(operands)) {
-  std::ranges::sort(operands_, {},
-                    [](const Operand& each) { return number_of(each.bytes.data()); });
+  sort_by_address(operands_);
   std::uintptr_t end = 0;  // Of the operands so far. The buffer has that byte at `size_`.
   for (const Operand& operand : operands_) {
     const std::uintptr_t begin = number_of(operand.bytes.data());

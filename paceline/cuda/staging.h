@@ -4,9 +4,12 @@
 #include <span>
 #include <vector>
 
+#include "paceline/cuda/context.h"
 #include "paceline/cuda/operands.h"
 
 namespace paceline::cuda {
+
+Result<std::vector<Operand>> operands_on_host(const Operands& operands, const Context& context);
 
 // Gives a kernel's operands on the host a place in a buffer of the device. Operands that overlap or
 // follow each other stay that way, and share one copy.

@@ -21,7 +21,7 @@ inline void clear_bytes(Byte* bytes, Index count) {
 }
 
 inline void store_floats(const float* values, Index count, Byte* bytes) {
-  for_values(count, [=](Index i) { memcpy(bytes + 4 * i, values + i, sizeof(float)); });
+  for_values(count, [=](Index i) { copy_word(bytes + 4 * i, values + i); });
 }
 
 // Encodes a gradient. With a residual, Int8 and Int4 encode gradient + residual, and write the

@@ -12,6 +12,9 @@
 
 #include "paceline/kernels/thread.h"
 
+// It marks an array that all threads of a team share.
+#define PACELINE_SHARED
+
 // The primitives of team.h for the CPU.
 namespace paceline::kernels {
 
@@ -24,25 +27,71 @@ using FloatLanes = float __attribute__((vector_size(32)));
 using WordLanes = Word __attribute__((vector_size(32)));
 inline constexpr Index kLaneGroups = 1;
 
+inline constexpr Index kTeamWarps = 1;
+
 // Copies the bits of one set of lanes, at any address. memcpy would do that in two halves.
 inline void copy_lanes(void* to, const void* from) {
   struct [[gnu::packed, gnu::may_alias]] Unaligned { WordLanes lanes; };
   static_cast<Unaligned*>(to)->lanes = static_cast<const Unaligned*>(from)->lanes;
 }
 
-// Runs body(i) for all i below `count`, in any order. A body has no loops and no arrays.
+// Copies a float or a word to or from a payload.
+inline void copy_word(void* to, const void* from) { memcpy(to, from, sizeof(Word)); }
+
+// Does what thread_values() does, with all threads.
 template <typename Body>
 void for_values(Index count, const Body& body) {
-#ifndef __clang__
-#pragma GCC ivdep
-#endif
-  for (Index i = 0; i < count; ++i) body(i);
+  thread_values(count, body);
 }
 
 // Does the same for larger bodies. One thread runs each body, which may call no team function.
 template <typename Body>
 void for_tasks(Index count, const Body& body) {
   for (Index i = 0; i < count; ++i) body(i);
+}
+
+// Cuts `count` values of a matrix, from index `first` on, into runs that stay within a row. One
+// thread calls visit(row, column, offset from `first`, length) for each run.
+template <typename Visit>
+void for_runs(Index columns, Index first, Index count, const Visit& visit) {
+  Index row = first / columns;
+  Index column = first % columns;
+  for (Index done = 0; done < count; ++row, column = 0) {
+    const Index length = columns - column < count - done ? columns - column : count - done;
+    visit(row, column, done, length);
+    done += length;
+  }
+}
+
+// The threads that share one task of for_warps(). They have the team's loops and reductions. The
+// same index always gets the same thread, and no thread may read what another one has written.
+struct Warp {
+  static Index number() { return 0; }  // It is below kTeamWarps.
+
+  template <typename Body>
+  static void for_values(Index count, const Body& body) {
+    thread_values(count, body);
+  }
+  template <typename Term>
+  static auto sum(Index count, const Term& term) {
+    return thread_sum(count, term);
+  }
+  template <typename Term>
+  static Word max(Index count, const Term& term) {
+    return thread_max(count, term);
+  }
+};
+
+// Runs each body on one warp. A body may call the functions of Warp, but no team function.
+template <typename Body>
+void for_warps(Index count, const Body& body) {
+  for_tasks(count, body);
+}
+
+// Calls body(row, threads). The threads are a Warp, or the whole team if there is only one row.
+template <typename Body>
+void for_rows(Index rows, const Body& body) {
+  for (Index row = 0; row < rows; ++row) body(row, Warp{});
 }
 
 // The team's reductions give all its threads the result that one thread would find.
@@ -55,6 +104,9 @@ template <typename Term>
 Word team_max(Index count, const Term& term) {
   return thread_max(count, term);
 }
+
+// Returns the largest value that any thread has passed.
+inline Word team_max(Word own) { return own; }
 
 // The sum wraps around. The terms get their index as a Word, which vectorizes better.
 template <typename Term>

@@ -2,10 +2,13 @@
 
 #include "paceline/kernels/thread.h"
 
-// The primitives of team.h for a CUDA GPU. cpu_team.h explains them. A team has at least one warp.
+#define PACELINE_SHARED __shared__
+
+// The primitives of team.h for a CUDA GPU. cpu_team.h explains them. A team has whole warps, and at
+// most kTeamWarps. Neighbouring threads get neighbouring values, so a warp's loads are coalesced.
 //
-// Each primitive has a barrier at both ends. So its bodies see all earlier writes, and overwrite
-// nothing that a slower thread has yet to read.
+// Each primitive of the team has a barrier at both ends. So its bodies see all earlier writes, and
+// overwrite nothing that a slower thread has yet to read.
 namespace paceline::kernels {
 
 using ::memcpy;
@@ -23,11 +26,17 @@ using FloatLanes = float;
 using WordLanes = Word;
 inline constexpr Index kLaneGroups = 8;
 
-// All floats and payloads on a GPU are aligned.
-inline void copy_lanes(void* to, const void* from) {
+inline constexpr Index kTeamWarps = 8;
+inline constexpr Word kWarpThreads = 32;
+static_assert(kWarpThreads == kPartialSums, "each thread of a warp has one partial sum");
+
+// All floats and payloads on a GPU are aligned. A plain memcpy would copy byte by byte.
+inline void copy_word(void* to, const void* from) {
   memcpy(__builtin_assume_aligned(to, sizeof(Word)), __builtin_assume_aligned(from, sizeof(Word)),
          sizeof(Word));
 }
+
+inline void copy_lanes(void* to, const void* from) { copy_word(to, from); }
 
 // Runs this thread's share of the bodies.
 template <typename Body>
@@ -48,20 +57,78 @@ void for_tasks(Index count, const Body& body) {
   for_values(count, body);
 }
 
-// The first warp has the partial sums of thread_sum(), and adds them in the same tree.
+template <typename Visit>
+void for_runs(Index columns, Index first, Index count, const Visit& visit) {
+  for_values(count, [&](Index i) { visit((first + i) / columns, (first + i) % columns, i, 1); });
+}
+
+struct Warp {
+  static Index number() { return threadIdx.x / kWarpThreads; }
+
+  template <typename Body>
+  static void for_values(Index count, const Body& body) {
+    PACELINE_ROLLED
+    for (Index i = threadIdx.x % kWarpThreads; i < count; i += kWarpThreads) body(i);
+  }
+
+  template <typename Term>
+  static auto sum(Index count, const Term& term) {
+    decltype(term(0)) own = 0;
+    for_values(count, [&](Index i) { own += term(i); });
+    return total(own);
+  }
+
+  // Adds the partial sums in the tree of thread_sum().
+  template <typename Sum>
+  static Sum total(Sum own) {
+    for (int distance = kWarpThreads / 2; distance > 0; distance /= 2)
+      own += __shfl_xor_sync(~0U, own, distance);
+    return own;
+  }
+
+  template <typename Term>
+  static Word max(Index count, const Term& term) {
+    Word largest = 0;
+    const auto raise = [&](Word value) { largest = value > largest ? value : largest; };
+    for_values(count, [&](Index i) { raise(term(i)); });
+    for (int distance = kWarpThreads / 2; distance > 0; distance /= 2)
+      raise(__shfl_xor_sync(~0U, largest, distance));
+    return largest;
+  }
+};
+
+template <typename Body>
+void for_warps(Index count, const Body& body) {
+  __syncthreads();
+  PACELINE_ROLLED
+  for (Index i = Warp::number(); i < count; i += blockDim.x / kWarpThreads) body(i);
+  __syncthreads();
+}
+
+// All sums of one type share this memory.
+template <typename Sum>
+Sum* shared_terms() {
+  __shared__ Sum terms[kStrip];
+  return terms;
+}
+
+// All threads load and compute the terms. The order of thread_sum() lets only one warp add them.
 template <typename Term>
 auto team_sum(Index count, const Term& term) {
   using Sum = decltype(term(0));
-  __shared__ Sum result;
-  for_values(kPartialSums, [&](Index lane) {
-    Sum sum = 0;
-#pragma unroll 4
-    for (Index i = lane; i < count; i += kPartialSums) sum += term(i);
-    for (Word distance = kPartialSums / 2; distance > 0; distance /= 2)
-      sum += __shfl_down_sync(~0U, sum, distance);
-    if (lane == 0) result = sum;
+  Sum* const terms = shared_terms<Sum>();
+  Sum own = 0;
+  PACELINE_ROLLED
+  for (Index at = 0; at < count; at += kStrip) {
+    const Index length = count - at < kStrip ? count - at : kStrip;
+    for_values(length, [&](Index i) { terms[i] = term(at + i); });
+    if (Warp::number() == 0) Warp::for_values(length, [&](Index i) { own += terms[i]; });
+  }
+  for_warps(1, [&](Index) {
+    const Sum total = Warp::total(own);
+    if (threadIdx.x == 0) terms[0] = total;
   });
-  return result;
+  return terms[0];
 }
 
 // Calls merge(&result) on each thread. The result begins at 0.
@@ -74,16 +141,18 @@ Word team_merge(const Merge& merge) {
   return result;
 }
 
+inline Word team_max(Word own) {
+  return team_merge([=](Word* result) { atomicMax(result, own); });
+}
+
 template <typename Term>
 Word team_max(Index count, const Term& term) {
-  return team_merge([&](Word* result) {
-    Word largest = 0;
-    for_own(count, [&](Index i) {
-      const Word value = term(i);
-      largest = value > largest ? value : largest;
-    });
-    atomicMax(result, largest);
+  Word largest = 0;
+  for_values(count, [&](Index i) {
+    const Word value = term(i);
+    largest = value > largest ? value : largest;
   });
+  return team_max(largest);
 }
 
 template <typename Term>
@@ -93,6 +162,24 @@ Word team_word_sum(Word count, const Term& term) {
     for_own(count, [&](Index i) { sum += term(static_cast<Word>(i)); });
     atomicAdd(result, sum);
   });
+}
+
+// The whole team in the place of a Warp.
+struct Team {
+  template <typename Body>
+  static void for_values(Index count, const Body& body) {
+    kernels::for_values(count, body);
+  }
+  template <typename Term>
+  static Word max(Index count, const Term& term) {
+    return team_max(count, term);
+  }
+};
+
+template <typename Body>
+void for_rows(Index rows, const Body& body) {
+  if (rows == 1) return body(0, Team{});
+  for_warps(rows, [&](Index row) { body(row, Warp{}); });
 }
 
 template <typename Value>

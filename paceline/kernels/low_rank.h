@@ -114,7 +114,7 @@ struct LowRank {
 
   // Adds sign left^T right to `count` values of the matrix, from index `first` on.
   void add_product(float sign, float* scratch, Index first, Index count, float* values) const {
-    visit_runs(columns, first, count, [&](Index row, Index column, Index offset, Index length) {
+    for_runs(columns, first, count, [&](Index row, Index column, Index offset, Index length) {
       const auto factor = [&](Index r) { return sign * left(scratch).row(r)[row]; };
       for (Index r = 0; r < rank; r += 4)
         add_four_rows(right(scratch), r, factor, column, length, values + offset);

@@ -13,21 +13,16 @@ struct Matrix {  // In row-major order.
   float* row(Index index) const { return values + index * columns; }
 };
 
-// Cuts `count` values of a matrix, from index `first` on, at the ends of its rows. Calls
-// visit(row, column, offset from `first`, length) for each run.
+// Cuts the columns into ranges. One thread calls visit(first column, length) for each range.
 template <typename Visit>
-void visit_runs(Index columns, Index first, Index count, const Visit& visit) {
-  Index row = first / columns;
-  Index column = first % columns;
-  for (Index done = 0; done < count; ++row, column = 0) {
-    const Index length = min(columns - column, count - done);
-    visit(row, column, done, length);
-    done += length;
-  }
+void for_columns(Index columns, const Visit& visit) {
+  for_runs(columns, 0, columns,
+           [&](Index, Index, Index first, Index length) { visit(first, length); });
 }
 
 // Adds factor(r) times row r of the matrix to `sums`, for the four rows from `first_row` on. It
 // uses `count` columns from `column` on. Missing rows count as zeros. The values must be finite.
+// One thread runs it.
 template <typename Factor>
 void add_four_rows(const Matrix& matrix, Index first_row, const Factor& factor, Index column,
                    Index count, float* sums) {
@@ -38,7 +33,7 @@ void add_four_rows(const Matrix& matrix, Index first_row, const Factor& factor, 
     rows[r] = matrix.row(exists ? first_row + r : first_row) + column;
     factors[r] = exists ? factor(first_row + r) : 0;
   }
-  for_values(count, [=](Index i) {
+  thread_values(count, [=](Index i) {
     sums[i] += (factors[0] * rows[0][i] + factors[1] * rows[1][i]) +
                (factors[2] * rows[2][i] + factors[3] * rows[3][i]);
   });
@@ -47,21 +42,26 @@ void add_four_rows(const Matrix& matrix, Index first_row, const Factor& factor, 
 // Sets product = left matrix.
 inline void multiply(const Matrix& left, const Matrix& matrix, const Matrix& product) {
   for_values(product.count(), [=](Index i) { product.values[i] = 0; });
-  for (Index first = 0; first < matrix.rows; first += 4) {
-    for (Index r = 0; r < left.rows; ++r) {
-      const auto factor = [&](Index i) { return left.row(r)[i]; };
-      add_four_rows(matrix, first, factor, 0, matrix.columns, product.row(r));
+  for_columns(matrix.columns, [&](Index column, Index length) {
+    PACELINE_ROLLED
+    for (Index first = 0; first < matrix.rows; first += 4) {
+      PACELINE_ROLLED
+      for (Index r = 0; r < left.rows; ++r) {
+        const auto factor = [&](Index i) { return left.row(r)[i]; };
+        add_four_rows(matrix, first, factor, column, length, product.row(r) + column);
+      }
     }
-  }
+  });
 }
 
 // Sets product = right matrix^T.
 inline void multiply_transposed(const Matrix& right, const Matrix& matrix, const Matrix& product) {
-  for_tasks(matrix.rows, [&](Index i) {
+  for_warps(matrix.rows, [&](Index i) {
     const float* const row = matrix.row(i);
     for (Index r = 0; r < right.rows; ++r) {
       const float* const other = right.row(r);
-      product.row(r)[i] = thread_sum(matrix.columns, [=](Index c) { return row[c] * other[c]; });
+      const float sum = Warp::sum(matrix.columns, [=](Index c) { return row[c] * other[c]; });
+      Warp::for_values(1, [&](Index) { product.row(r)[i] = sum; });
     }
   });
 }

@@ -46,7 +46,7 @@ struct Piece {
     if (encoding == Encoding::LowRank) return low_rank().decode(bytes, scratch, at, length, values);
     if (encoding == Encoding::Float32) {
       const Byte* const from = bytes + at * sizeof(float);
-      return for_values(length, [=](Index i) { memcpy(values + i, from + 4 * i, sizeof(float)); });
+      return for_values(length, [=](Index i) { copy_word(values + i, from + 4 * i); });
     }
     quantizer().decode(bytes + blocks_offset() + quantizer().size(at), length, values);
     if (has_scales) rescale(bytes, columns, at, length, values);

@@ -14,7 +14,6 @@ inline constexpr float kMinMagnitude = 1e-25F;
 struct Quantizer {
   // Byte i of a 4-bit block holds the values i and i + kHalf, so no loop needs a shuffle.
   static constexpr Index kHalf = kQuantizedBlock / 2;
-  using Block = float[kQuantizedBlock];
 
   Index bits;
 
@@ -26,76 +25,76 @@ struct Quantizer {
   // if a value is not finite, or nearly so.
   template <typename Value, typename Take>
   bool encode(Index count, const Value& value, const Take& take, Byte* bytes) const {
-    const Index blocks = count_groups(count, kQuantizedBlock);
-    const Word largest = team_max(blocks, [&](Index index) {
+    Word largest = 0;
+    for_warps(count_groups(count, kQuantizedBlock), [&](Index index) {
+      PACELINE_SHARED float blocks[kTeamWarps][kQuantizedBlock];
+      float* const block = blocks[Warp::number()];
       const Index at = index * kQuantizedBlock;
       const Index length = min(kQuantizedBlock, count - at);
-      Block block;
-      PACELINE_ROLLED
-      for (Index i = 0; i < length; ++i) block[i] = value(at + i);
-      PACELINE_ROLLED
-      for (Index i = length; i < kQuantizedBlock; ++i) block[i] = 0;
+      if (length < kQuantizedBlock)
+        Warp::for_values(kQuantizedBlock, [=](Index i) { block[i] = 0; });
+      Warp::for_values(length, [&](Index i) { block[i] = value(at + i); });
       const Word own =
-          thread_max(kQuantizedBlock, [&](Index i) { return magnitude_bits(block[i]); });
-      if (!is_finite(2 * float_of(own))) return own;
-      encode_block(block, float_of(own), bytes + size(at));
-      decode_block(bytes + size(at), block);
-      PACELINE_ROLLED
-      for (Index i = 0; i < length; ++i) take(at + i, block[i]);
-      return own;
+          Warp::max(kQuantizedBlock, [=](Index i) { return magnitude_bits(block[i]); });
+      largest = max(largest, own);
+      if (!is_finite(2 * float_of(own))) return;
+      const float scale = scale_for(float_of(own));
+      Byte* const codes = bytes + size(at) + sizeof scale;
+      Warp::for_values(1, [&](Index) { copy_word(bytes + size(at), &scale); });
+      encode_block(block, scale, codes);
+      decode_block(codes, scale, block);
+      Warp::for_values(length, [&](Index i) { take(at + i, block[i]); });
     });
-    return is_finite(2 * float_of(largest));
+    return is_finite(2 * float_of(team_max(largest)));
   }
 
   // It accepts any bytes.
   void decode(const Byte* bytes, Index count, float* values) const {
-    for_tasks(count_groups(count, kQuantizedBlock), [&](Index index) {
+    for_warps(count_groups(count, kQuantizedBlock), [&](Index index) {
       const Index at = index * kQuantizedBlock;
-      if (at + kQuantizedBlock <= count) return decode_block(bytes + size(at), values + at);
-      Block block;
-      decode_block(bytes + size(at), block);
-      PACELINE_ROLLED
-      for (Index i = 0; at + i < count; ++i) values[at + i] = block[i];
+      float scale = 0;
+      copy_word(&scale, bytes + size(at));
+      const Byte* const codes = bytes + size(at) + sizeof scale;
+      if (at + kQuantizedBlock <= count) return decode_block(codes, scale, values + at);
+      PACELINE_SHARED float block[kQuantizedBlock];  // Only the last one is short.
+      decode_block(codes, scale, block);
+      Warp::for_values(count - at, [&](Index i) { values[at + i] = block[i]; });
     });
   }
 
   // The code of zero. The other codes lie symmetrically around it.
   int zero_point() const { return 1 << (bits - 1); }
 
-  void encode_block(const float* __restrict values, float largest, Byte* __restrict bytes) const {
+  float scale_for(float largest) const {
+    return largest < kMinMagnitude ? 0 : largest / (static_cast<float>(zero_point()) - 1);
+  }
+
+  // A warp runs these two. The values i and i + kHalf belong to the same thread.
+  void encode_block(const float* values, float scale, Byte* codes) const {
     const auto zero = static_cast<float>(zero_point());
-    const float scale = largest < kMinMagnitude ? 0 : largest / (zero - 1);
     const float inverse = scale > 0 ? 1 / scale : 0;
-    const auto code = [&](Index i) {
+    const auto code = [=](Index i) {
       return static_cast<int>(values[i] * inverse + (zero + 0.5F));  // NOLINT: it is positive.
     };
-    memcpy(bytes, &scale, sizeof scale);
-    bytes += sizeof scale;
     if (bits == 4) {
-      PACELINE_ROLLED
-      for (Index i = 0; i < kHalf; ++i)
-        bytes[i] = static_cast<Byte>(code(i) + 16 * code(i + kHalf));
+      Warp::for_values(
+          kHalf, [=](Index i) { codes[i] = static_cast<Byte>(code(i) + 16 * code(i + kHalf)); });
     } else {
-      PACELINE_ROLLED
-      for (Index i = 0; i < kQuantizedBlock; ++i) bytes[i] = static_cast<Byte>(code(i));
+      Warp::for_values(kQuantizedBlock, [=](Index i) { codes[i] = static_cast<Byte>(code(i)); });
     }
   }
 
-  void decode_block(const Byte* __restrict bytes, float* __restrict values) const {
-    float scale = 0;
-    memcpy(&scale, bytes, sizeof scale);
-    bytes += sizeof scale;
+  void decode_block(const Byte* codes, float scale, float* values) const {
     const int zero = zero_point();
-    const auto value = [&](int code) { return scale * static_cast<float>(code - zero); };
+    const auto value = [=](int code) { return scale * static_cast<float>(code - zero); };
     if (bits == 4) {
-      PACELINE_ROLLED
-      for (Index i = 0; i < kHalf; ++i) {
-        values[i] = value(bytes[i] & 15);
-        values[i + kHalf] = value(bytes[i] >> 4);
-      }
+      Warp::for_values(kHalf, [=](Index i) {
+        const int both = codes[i];
+        values[i] = value(both & 15);
+        values[i + kHalf] = value(both >> 4);
+      });
     } else {
-      PACELINE_ROLLED
-      for (Index i = 0; i < kQuantizedBlock; ++i) values[i] = value(bytes[i]);
+      Warp::for_values(kQuantizedBlock, [=](Index i) { values[i] = value(codes[i]); });
     }
   }
 };

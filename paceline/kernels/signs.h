@@ -29,163 +29,185 @@ inline void draw_flips(Word seed, float* flips) {
   for_values(kSignFlips, [=](Index i) { flips[i] = random_sign(seed, i); });
 }
 
-// The blocks of one tile that a thread computes.
-class SignBlocks {
- public:
-  static constexpr Index kWidth = kSignLanes / kLaneGroups;
+inline constexpr Index kSignWordBits = 32;
 
-  explicit SignBlocks(Index task)
-      : first_(task / kLaneGroups * kSignTile), lane_(task % kLaneGroups * kWidth) {}
+// Offsets in the bytes of a tile.
+constexpr Index sign_word_offset(Index word, Index lane) {
+  return (word * kSignLanes + lane) * sizeof(Word);
+}
+constexpr Index sign_scale_offset(Index lane) { return kSignTile / 8 + lane * sizeof(Half); }
 
-  void encode(const float* flips, const float* values, Index count, Byte* bytes) {
-    if (first_ + kSignTile <= count) {
-      flip_and_transform(
-          flips, [&](Index i, FloatLanes& entry) { copy_lanes(&entry, values + place(i)); });
+inline constexpr Index kGroupLanes = kSignLanes / kLaneGroups;
+
+// The Hadamard transform of `Count` entries in registers.
+template <Index Count>
+void butterflies(FloatLanes* entries) {
+  constexpr Index kHalf = Count / 2;
+  if constexpr (kHalf > 1) {
+    butterflies<kHalf>(entries);
+    butterflies<kHalf>(entries + kHalf);
+  }
+  for (Index i = 0; i < kHalf; ++i) {
+    const FloatLanes sum = entries[i] + entries[i + kHalf];
+    entries[i + kHalf] = entries[i] - entries[i + kHalf];
+    entries[i] = sum;
+  }
+}
+
+// The Hadamard transform of the blocks in some groups of lanes. It is its own inverse, except that
+// it multiplies each squared norm by kSignBlock. One thread computes one group, and the whole team
+// computes several.
+template <Index Groups>
+struct Hadamard {
+  FloatLanes* entries;  // kSignBlock for each group.
+
+  FloatLanes& at(Index i, Index group) const { return entries[i * Groups + group]; }
+
+  // Calls body(i, group) for all i below `count`, and all groups.
+  template <typename Body>
+  static void for_groups(Index count, const Body& body) {
+    if constexpr (Groups == 1) {
+      PACELINE_ROLLED
+      for (Index i = 0; i < count; ++i) body(i, 0);
     } else {
-      load_padded(values, count);
-      flip_and_transform(flips, [&](Index i, FloatLanes& entry) { entry = entries_[i]; });
-    }
-    flip_and_transform(flips + kSignBlock,
-                       [&](Index i, FloatLanes& entry) { entry = entries_[i]; });
-    pack(bytes + signs_size(first_));
-  }
-
-  void decode(const float* flips, const Byte* bytes, Index count, float* values) {
-    unpack(bytes + signs_size(first_));
-    transform([&](Index i, FloatLanes& entry) { entry = entries_[i]; });
-    flip_and_transform(flips + kSignBlock,
-                       [&](Index i, FloatLanes& entry) { entry = entries_[i]; });
-    PACELINE_ROLLED
-    for (Index i = 0; i < kSignBlock; ++i) {
-      const FloatLanes entry = entries_[i] * flips[i];
-      if (place(i) + kWidth <= count) {
-        copy_lanes(values + place(i), &entry);
-      } else if (place(i) < count) {
-        memcpy(values + place(i), &entry, (count - place(i)) * sizeof(float));
-      }
+      for_tasks(count * Groups, [&](Index task) { body(task / Groups, task % Groups); });
     }
   }
 
- private:
-  static constexpr Index kWordBits = 32;
-  static constexpr Index kScalesOffset = kSignTile / 8;
-
-  Index place(Index entry) const { return first_ + entry * kSignLanes + lane_; }
-  Index word_offset(Index word) const { return (word * kSignLanes + lane_) * sizeof(Word); }
-
-  void load_padded(const float* values, Index count) {
-    PACELINE_ROLLED
-    for (Index i = 0; i < kSignBlock; ++i) {
-      entries_[i] = FloatLanes{};
-      if (place(i) < count)
-        memcpy(&entries_[i], values + place(i), min(kWidth, count - place(i)) * sizeof(float));
-    }
-  }
-
-  // The Hadamard transform of `Count` entries.
-  template <Index Count>
-  static void butterflies(FloatLanes* entries) {
-    constexpr Index kHalf = Count / 2;
-    if constexpr (kHalf > 1) {
-      butterflies<kHalf>(entries);
-      butterflies<kHalf>(entries + kHalf);
-    }
-    for (Index i = 0; i < kHalf; ++i) {
-      const FloatLanes sum = entries[i] + entries[i + kHalf];
-      entries[i + kHalf] = entries[i] - entries[i + kHalf];
-      entries[i] = sum;
-    }
-  }
-
-  template <Index Count, Index Stride, typename Load>
-  void butterflies_in_registers(Index first, const Load& load) {
-    FloatLanes held[Count];
-    for (Index i = 0; i < Count; ++i) load(first + i * Stride, held[i]);
-    butterflies<Count>(held);
-    for (Index i = 0; i < Count; ++i) entries_[first + i * Stride] = held[i];
-  }
-
-  // Stores the transform of the entries that load(i, entry) gives. The transform is its own
-  // inverse, except that it multiplies each squared norm by kSignBlock.
-  template <typename Load>
-  void transform(const Load& load) {
-    const auto reload = [&](Index i, FloatLanes& entry) { entry = entries_[i]; };
-    PACELINE_ROLLED
-    for (Index i = 0; i < kSignBlock; i += 8) butterflies_in_registers<8, 1>(i, load);
-    PACELINE_ROLLED
-    for (Index i = 0; i < 8; ++i) butterflies_in_registers<kSignBlock / 8, 8>(i, reload);
+  // Stores the transform of the entries that load(i, group, entry) gives. Each pass makes the
+  // butterflies from the distance `Stride` on, so the bits do not depend on the passes.
+  template <Index Stride = 1, typename Load>
+  void transform(const Load& load) const {
+    constexpr Index kMaxHeld = Groups == 1 ? 16 : 4;  // With 4, a tile has a task for 256 threads.
+    constexpr Index kHeld = Stride == 1 ? kMaxHeld / 2 : kMaxHeld;
+    for_groups(kSignBlock / kHeld, [&](Index task, Index group) {
+      const Index first = task / Stride * Stride * kHeld + task % Stride;
+      FloatLanes held[kHeld];
+      for (Index i = 0; i < kHeld; ++i) load(first + i * Stride, group, held[i]);
+      butterflies<kHeld>(held);
+      for (Index i = 0; i < kHeld; ++i) at(first + i * Stride, group) = held[i];
+    });
+    if constexpr (Stride * kHeld < kSignBlock) transform<Stride * kHeld>(reload());
   }
 
   template <typename Load>
-  void flip_and_transform(const float* flips, const Load& load) {
-    transform([&](Index i, FloatLanes& entry) {
-      load(i, entry);
+  void flip_and_transform(const float* flips, const Load& load) const {
+    transform([&](Index i, Index group, FloatLanes& entry) {
+      load(i, group, entry);
       entry *= flips[i];
     });
   }
 
-  void pack(Byte* tile) const {
-    FloatLanes squares{};
-    FloatLanes magnitudes{};
-    PACELINE_ROLLED
-    for (Index word = 0; word < kSignBlock / kWordBits; ++word) {
-      WordLanes signs{};
-      for (Index i = word * kWordBits; i < (word + 1) * kWordBits; ++i) {
-        WordLanes bits;
-        copy_lanes(&bits, &entries_[i]);
-        signs = (signs >> 1U) | (bits & kSignBit);
-        bits &= ~kSignBit;
-        FloatLanes size;
-        copy_lanes(&size, &bits);
-        squares += size * size;
-        magnitudes += size;
-      }
-      copy_lanes(tile + word_offset(word), &signs);
-    }
-    // The divisor undoes the growth in the four transforms of encoder and decoder.
-    const FloatLanes ratios = squares / (magnitudes * float{kSignBlock * kSignBlock});
-    float scales[kWidth];
-    copy_lanes(scales, &ratios);
-    for (Index lane = 0; lane < kWidth; ++lane) {
-      const Half scale = is_finite(scales[lane]) ? to_bfloat16(scales[lane]) : Half{0};
-      memcpy(tile + kScalesOffset + (lane_ + lane) * sizeof scale, &scale, sizeof scale);
-    }
+  // The load for a transform in place.
+  auto reload() const {
+    return [*this](Index i, Index group, FloatLanes& entry) { entry = at(i, group); };
   }
+};
 
-  void unpack(const Byte* tile) {
-    Half halves[kWidth];
-    memcpy(halves, tile + kScalesOffset + lane_ * sizeof(Half), sizeof halves);
-    Word words[kWidth];
-    for (Index lane = 0; lane < kWidth; ++lane) words[lane] = bits_of(from_bfloat16(halves[lane]));
+// Writes the signs and the scales of the group that begins at this lane.
+inline void pack_signs(const FloatLanes* entries, Index lane, Byte* tile) {
+  FloatLanes squares{};
+  FloatLanes magnitudes{};
+  PACELINE_ROLLED
+  for (Index word = 0; word < kSignBlock / kSignWordBits; ++word) {
+    WordLanes signs{};
+    for (Index i = word * kSignWordBits; i < (word + 1) * kSignWordBits; ++i) {
+      WordLanes bits;
+      copy_lanes(&bits, &entries[i]);
+      signs = (signs >> 1U) | (bits & kSignBit);
+      bits &= ~kSignBit;
+      FloatLanes size;
+      copy_lanes(&size, &bits);
+      squares += size * size;
+      magnitudes += size;
+    }
+    copy_lanes(tile + sign_word_offset(word, lane), &signs);
+  }
+  // The divisor undoes the growth in the four transforms of encoder and decoder.
+  const FloatLanes ratios = squares / (magnitudes * float{kSignBlock * kSignBlock});
+  float scales[kGroupLanes];
+  copy_lanes(scales, &ratios);
+  for (Index i = 0; i < kGroupLanes; ++i) {
+    const Half scale = is_finite(scales[i]) ? to_bfloat16(scales[i]) : Half{0};
+    memcpy(tile + sign_scale_offset(lane + i), &scale, sizeof scale);
+  }
+}
+
+// Encodes one group of a tile, whose values begin at `values`. One thread runs it, because the sums
+// of pack_signs() have a fixed order.
+inline void encode_group(const float* flips, const float* values, Index count, Index lane,
+                         Byte* tile) {
+  FloatLanes entries[kSignBlock];
+  const Hadamard<1> hadamard{entries};
+  if (count >= kSignTile) {
+    hadamard.flip_and_transform(flips, [&](Index i, Index, FloatLanes& entry) {
+      copy_lanes(&entry, values + i * kSignLanes + lane);
+    });
+  } else {
+    PACELINE_ROLLED
+    for (Index i = 0; i < kSignBlock; ++i) {
+      entries[i] = FloatLanes{};
+      if (const Index place = i * kSignLanes + lane; place < count)
+        memcpy(&entries[i], values + place, min(kGroupLanes, count - place) * sizeof(float));
+    }
+    hadamard.flip_and_transform(flips, hadamard.reload());
+  }
+  hadamard.flip_and_transform(flips + kSignBlock, hadamard.reload());
+  pack_signs(entries, lane, tile);
+}
+
+inline void unpack_signs(const Byte* tile, const Hadamard<kLaneGroups>& hadamard) {
+  constexpr Index kRun = kSignWordBits / kLaneGroups;  // Entries of one task.
+  Hadamard<kLaneGroups>::for_groups(kSignBlock / kRun, [&](Index run, Index group) {
+    const Index first = run * kRun;
+    Half halves[kGroupLanes];
+    memcpy(halves, tile + sign_scale_offset(group * kGroupLanes), sizeof halves);
+    Word words[kGroupLanes];
+    for (Index i = 0; i < kGroupLanes; ++i) words[i] = bits_of(from_bfloat16(halves[i]));
     WordLanes scales;
     copy_lanes(&scales, words);
-    PACELINE_ROLLED
-    for (Index word = 0; word < kSignBlock / kWordBits; ++word) {
-      WordLanes signs;
-      copy_lanes(&signs, tile + word_offset(word));
-      for (Index i = word * kWordBits; i < (word + 1) * kWordBits; ++i) {
-        const WordLanes bits = scales ^ (signs << 31U);
-        copy_lanes(&entries_[i], &bits);
-        signs >>= 1U;
-      }
+    WordLanes signs;
+    copy_lanes(&signs, tile + sign_word_offset(first / kSignWordBits, group * kGroupLanes));
+    signs >>= static_cast<Word>(first % kSignWordBits);
+    for (Index i = first; i < first + kRun; ++i) {
+      const WordLanes bits = scales ^ (signs << 31U);
+      copy_lanes(&hadamard.at(i, group), &bits);
+      signs >>= 1U;
     }
-  }
+  });
+}
 
-  Index first_;  // Index of the tile's first value.
-  Index lane_;
-  FloatLanes entries_[kSignBlock];
-};
+// The whole team decodes one tile, because a strip has no more. It writes at most `count` values.
+inline void decode_tile(const float* flips, const Byte* tile, Index count, float* values) {
+  PACELINE_SHARED FloatLanes entries[kSignBlock * kLaneGroups];
+  const Hadamard<kLaneGroups> hadamard{entries};
+  unpack_signs(tile, hadamard);
+  hadamard.transform(hadamard.reload());
+  hadamard.flip_and_transform(flips + kSignBlock, hadamard.reload());
+  Hadamard<kLaneGroups>::for_groups(kSignBlock, [&](Index i, Index group) {
+    const FloatLanes entry = hadamard.at(i, group) * flips[i];
+    const Index place = i * kSignLanes + group * kGroupLanes;
+    if (place + kGroupLanes <= count) {
+      copy_lanes(values + place, &entry);
+    } else if (place < count) {
+      memcpy(values + place, &entry, (count - place) * sizeof(float));
+    }
+  });
+}
 
 // The magnitudes must be below 1e15, so that sums of their squares are finite.
 inline void encode_signs(const float* flips, const float* values, Index count, Byte* bytes) {
-  for_tasks(count_groups(count, kSignTile) * kLaneGroups,
-            [&](Index task) { SignBlocks(task).encode(flips, values, count, bytes); });
+  for_tasks(count_groups(count, kSignTile) * kLaneGroups, [&](Index task) {
+    const Index first = task / kLaneGroups * kSignTile;
+    encode_group(flips, values + first, count - first, task % kLaneGroups * kGroupLanes,
+                 bytes + signs_size(first));
+  });
 }
 
 // It accepts any bytes.
 inline void decode_signs(const float* flips, const Byte* bytes, Index count, float* values) {
-  for_tasks(count_groups(count, kSignTile) * kLaneGroups,
-            [&](Index task) { SignBlocks(task).decode(flips, bytes, count, values); });
+  for (Index first = 0; first < count; first += kSignTile)
+    decode_tile(flips, bytes + signs_size(first), count - first, values + first);
 }
 
 }  // namespace paceline::kernels

@@ -39,6 +39,16 @@ auto thread_sum(Index count, const Term& term) {
   return (sums[0] + sums[2]) + (sums[1] + sums[3]);
 }
 
+// Runs body(i) for all i below `count`, in any order, on one thread. A body has no loops and no
+// arrays.
+template <typename Body>
+void thread_values(Index count, const Body& body) {
+#if !defined(__clang__) && !defined(__CUDACC__)
+#pragma GCC ivdep
+#endif
+  for (Index i = 0; i < count; ++i) body(i);
+}
+
 template <typename Term>
 Word thread_max(Index count, const Term& term) {
   Word largest = 0;

@@ -20,10 +20,7 @@ namespace {
 class PeerMapping final : public Buffer {
  public:
   using Buffer::Buffer;
-  ~PeerMapping() override {
-    end_pinning(bytes());
-    munmap(bytes().data(), bytes().size());
-  }
+  ~PeerMapping() override { unpin_and_unmap(bytes()); }
 };
 
 // The mapping keeps the file open, with its lock. Returns null if the system refuses.

@@ -2,7 +2,11 @@
 
 #include <algorithm>
 #include <map>
+#include <system_error>
+#include <thread>
 #include <utility>
+
+#include <sys/mman.h>
 
 #include "paceline/base/mutex.h"
 
@@ -36,14 +40,23 @@ void allow_pinning(std::span<std::byte> mapping, bool is_read_only) {
   all.by_end[end_of(mapping)] = {mapping, is_read_only};
 }
 
-void end_pinning(std::span<std::byte> mapping) {
+void unpin_and_unmap(std::span<std::byte> mapping) {
   Pinnables& all = pinnables();
   std::function<void()> unpin;
   {
     const MutexLock lock(all.mutex);
     if (const auto entry = all.by_end.extract(end_of(mapping))) unpin = entry.mapped().unpin;
   }
-  if (unpin) unpin();
+  const auto end = [unpin, mapping] {
+    if (unpin) unpin();
+    munmap(mapping.data(), mapping.size());
+  };
+  if (!unpin) return end();
+  try {
+    std::thread(end).detach();
+  } catch (const std::system_error&) {  // The system has refused a thread.
+    end();
+  }
 }
 
 MemoryRun pin_first_run(std::span<const std::byte> bytes, const Pin& pin) {

@@ -10,8 +10,9 @@ namespace paceline::os {
 
 // The mapping is a shared one. Pinning would turn a private mapping of a file into a copy.
 void allow_pinning(std::span<std::byte> mapping, bool is_read_only);
-// Unpins the mapping. Call it before the mapping ends.
-void end_pinning(std::span<std::byte> mapping);
+// Ends a mapping. Unpinning may wait for a GPU that waits for a lost peer. So if the mapping is
+// pinned, a thread unpins and unmaps it.
+void unpin_and_unmap(std::span<std::byte> mapping);
 
 // Returns the function that unpins the mapping, or null if it cannot be pinned.
 using Pin = std::function<std::function<void()>(std::span<std::byte> mapping, bool is_read_only)>;

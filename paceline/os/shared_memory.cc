@@ -83,10 +83,7 @@ SharedMemory::SharedMemory(std::span<std::byte> bytes, Fd file)
   allow_pinning(bytes, false);
 }
 
-SharedMemory::~SharedMemory() {
-  end_pinning(bytes());
-  munmap(bytes().data(), bytes().size());
-}
+SharedMemory::~SharedMemory() { unpin_and_unmap(bytes()); }
 
 Fd SharedMemory::share() const {
   // The file is opened again, because a duplicate would share its lock with our own descriptor.

@@ -5,11 +5,13 @@ add_library(stand_in_driver SHARED driver.cc)
 set_target_properties(stand_in_driver PROPERTIES OUTPUT_NAME cuda SOVERSION 1)
 target_compile_definitions(stand_in_driver PRIVATE DEVICE_PROGRAM="$<TARGET_FILE:cuda_stand_in>")
 
+# No real NVRTC has this version, or knows the stand-in's GPU. So an installed one is never chosen.
 add_library(stand_in_nvrtc SHARED nvrtc.cc)
-set_target_properties(stand_in_nvrtc PROPERTIES OUTPUT_NAME nvrtc SOVERSION 13)
-target_link_libraries(stand_in_nvrtc PRIVATE stand_in_driver)
+set_target_properties(stand_in_nvrtc PROPERTIES OUTPUT_NAME nvrtc SOVERSION 20)
+target_link_libraries(stand_in_nvrtc PRIVATE stand_in_driver ${CMAKE_DL_LIBS})
 
-add_executable(cuda_stand_in device.cc)
+add_executable(cuda_stand_in device.cc profile.cc thread_block.cc)
+set_source_files_properties(device.cc PROPERTIES COMPILE_OPTIONS -fsanitize=thread)  # See profile.cc.
 # A fortified longjmp refuses to change the stack.
 target_compile_options(cuda_stand_in PRIVATE -O1 -ffp-contract=off -U_FORTIFY_SOURCE)
 

@@ -1,9 +1,11 @@
 #pragma once
 
+#include <algorithm>
 #include <bit>
 #include <cstddef>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <span>
 #include <string>
 #include <utility>
@@ -16,6 +18,7 @@
 #include <unistd.h>
 
 #include "tests/cuda/launch.h"
+#include "tests/cuda/profile.h"
 
 namespace stand_in {
 
@@ -35,6 +38,7 @@ class Arena {
   // A page that nobody may touch follows each block.
   std::byte* allocate(std::size_t size, Kind kind) {
     constexpr std::size_t kPage = 4096;
+    constexpr std::size_t kMaxGarbage = std::size_t{1} << 20U;
     const std::size_t rounded = (size + kPage - 1) / kPage * kPage;
     std::vector<std::byte*>& freed = freed_[rounded];
     if (freed.empty()) freed.push_back(std::exchange(next_, next_ + rounded + kPage));
@@ -42,7 +46,8 @@ class Arena {
     freed.pop_back();
     blocks_[address] = {size, rounded, kind};
     mprotect(address, rounded, kind == Kind::Device ? PROT_NONE : PROT_READ | PROT_WRITE);
-    if (kind != Kind::Tensor) write(address, std::vector(size, std::byte{0xcd}));
+    if (kind != Kind::Tensor)
+      write(address, std::vector(std::min(size, kMaxGarbage), std::byte{0xcd}));
     if (kind == Kind::Device) used_ += size;
     return address;
   }
@@ -55,12 +60,13 @@ class Arena {
 
   std::size_t used() const { return used_; }
 
-  bool is_on_device(const void* address, std::size_t size = 1) const {
-    const auto* const first = static_cast<const std::byte*>(address);
-    const auto next = blocks_.upper_bound(first);
-    if (next == blocks_.begin()) return false;
+  // Returns the whole block, or nothing if the address is not on the device.
+  std::span<const std::byte> device_block_at(const void* address) const {
+    const auto next = blocks_.upper_bound(static_cast<const std::byte*>(address));
+    if (next == blocks_.begin()) return {};
     const auto& [begin, block] = *std::prev(next);
-    return block.kind != Kind::Pinned && first + size <= begin + block.size;
+    if (block.kind == Kind::Pinned || address >= begin + block.size) return {};
+    return {begin, block.size};
   }
   bool contains(const void* address) const { return address >= begin_ && address < next_; }
 
@@ -73,12 +79,13 @@ class Arena {
     static_cast<void>(!pwrite(file_, bytes.data(), bytes.size(), offset_of(address)));
   }
 
-  // Returns false if the kernel has crashed.
-  bool run(const Launch& launch) {
+  // Returns null if the kernel has crashed.
+  std::optional<Profile> run(const Launch& launch) {
     if (socket_ < 0) start_device();
-    char answer = 0;
-    return send(socket_, &launch, sizeof launch, MSG_NOSIGNAL) == sizeof launch &&
-           recv(socket_, &answer, 1, 0) == 1;
+    Profile profile;
+    const bool has_run = send(socket_, &launch, sizeof launch, MSG_NOSIGNAL) == sizeof launch &&
+                         recv(socket_, &profile, sizeof profile, MSG_WAITALL) == sizeof profile;
+    return has_run ? std::optional(profile) : std::nullopt;
   }
 
  private:

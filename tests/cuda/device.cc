@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "tests/cuda/launch.h"
+#include "tests/cuda/profile.h"
 #include "tests/cuda/thread_block.h"
 // The kernels need the emulation.
 #include "tests/cuda/kernel_types.h"
@@ -22,8 +23,10 @@ void run(const Launch& launch) {
   visit_kernel(launch.entry.data(), [&]<typename Kernel>(const Kernel*) {
     const auto& kernel = *reinterpret_cast<const Kernel*>(launch.kernel.data());
     gridDim.x = launch.teams;
+    // Each barrier costs a switch for each thread.
+    blockDim.x = launch.makes_profile ? launch.threads : 2 * kWarp;
     for (blockIdx.x = 0; blockIdx.x < gridDim.x; ++blockIdx.x) {
-      ThreadBlock::instance().run([&] {
+      run_block([&] {
         paceline::kernels::run_blocks(kernel, launch.blocks, launch.scratch, launch.scratch_floats);
       });
     }
@@ -41,7 +44,9 @@ int main(int /*count*/, char** words) {
   }
   stand_in::Launch launch;
   while (recv(STDIN_FILENO, &launch, sizeof launch, MSG_WAITALL) == sizeof launch) {
+    stand_in::watch_memory(address, launch.makes_profile);
     stand_in::run(launch);
-    send(STDIN_FILENO, "!", 1, MSG_NOSIGNAL);
+    const stand_in::Profile profile = stand_in::take_profile();
+    send(STDIN_FILENO, &profile, sizeof profile, MSG_NOSIGNAL);
   }
 }

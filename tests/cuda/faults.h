@@ -24,7 +24,11 @@ class Fault {
     return (kind == kind_ || (kind_ == "*" && is_call)) && ++count_ == number_;
   }
   bool has_hit() const { return count_ >= number_; }
-  std::size_t memory() const { return kind_ == "memory" ? number_ : std::size_t{8} << 30U; }
+  bool is(std::string_view kind) const { return kind == kind_; }
+  std::size_t number_or(std::string_view kind, std::size_t usual) const {
+    return is(kind) ? number_ : usual;
+  }
+  std::size_t memory() const { return number_or("memory", std::size_t{8} << 30U); }
 
  private:
   std::string kind_;

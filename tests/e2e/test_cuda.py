@@ -172,8 +172,8 @@ def test_a_full_gpu_changes_no_bit(tmp_path, monkeypatch):
     [
         "cuLaunchKernel 70",
         "cuMemAlloc_v2 3",
-        pytest.param("cuMemcpyAsync 450", marks=pytest.mark.nightly),
-        pytest.param("cuEventSynchronize 160", marks=pytest.mark.nightly),
+        pytest.param("cuMemcpyAsync 500", marks=pytest.mark.nightly),
+        pytest.param("cuEventSynchronize 100", marks=pytest.mark.nightly),
         pytest.param("cuMemGetInfo_v2 3", marks=pytest.mark.nightly),
     ],
 )
@@ -187,6 +187,7 @@ def test_a_run_survives_an_error_of_the_gpu_and_goes_on_with_the_cpu(tmp_path, m
 
 def test_nvrtc_compiles_every_kernel_and_the_cache_keeps_them(tmp_path, monkeypatch):
     monkeypatch.delenv("LD_LIBRARY_PATH")
+    monkeypatch.setenv("CUDA_STAND_IN_FAULT", "* architecture 90")
     monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
     code = "import sim_device, paceline.doctor; print(*paceline.doctor.describe_processor())"
     said = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, cwd=tmp_path)
