@@ -132,7 +132,12 @@ Work work_of_family() {
 
 int stack_signal() { return SIGRTMIN + 5; }
 int hang_signal() { return SIGVTALRM; }
-void print_stacks() { raise_unblocked(stack_signal()); }
+
+void print_stacks() {
+  struct sigaction action {};
+  sigaction(stack_signal(), nullptr, &action);
+  if (action.sa_handler != SIG_DFL) raise_unblocked(stack_signal());  // It would end the process.
+}
 
 void end_as_hung(const std::function<void(int pid)>& before_each) {
   constexpr int kStackIsPrintedMs = 100;

@@ -1,6 +1,7 @@
 #include "paceline/runtime/gpu_failure.h"
 
 #include "paceline/base/text.h"
+#include "paceline/os/self.h"
 
 namespace paceline::runtime {
 namespace {
@@ -9,7 +10,21 @@ std::filesystem::path failure_file(const Job& job) {
   return std::filesystem::path(job.sockets) / "gpu-failed";
 }
 
+// The script would raise this error at its next wait for the GPU. But our kernel has no result, so
+// the process cannot go on until then.
+void report_failed_assert(RunProcess& process, const Error& error) {
+  const std::string why =
+      cat(error.what,
+          ". A kernel of the script has failed, as it does for an index that is "
+          "out of range. CUDA_LAUNCH_BLOCKING=1 shows its line");
+  os::print_stacks();
+  process.log(core::Level::Error, why);
+  process.send(cluster::ScriptRaised{.why = why});
+  process.send(core::Stop{ExitCode::Failed, why});
+}
+
 void report_gpu_failure(RunProcess& process, const Error& error) {
+  if (error.code == Code::InvalidArgument) return report_failed_assert(process, error);
   static_cast<void>(store::write_file(failure_file(process.job()), ""));
   const std::string why = cat("its device has failed: ", to_string(error));
   process.log(core::Level::Error, why);

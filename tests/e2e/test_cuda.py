@@ -185,6 +185,16 @@ def test_a_run_survives_an_error_of_the_gpu_and_goes_on_with_the_cpu(tmp_path, m
     assert run.summary["batches"] == 16 and run.summary["failures"]
 
 
+def test_an_assert_of_the_script_is_no_failure_of_the_gpu(tmp_path, monkeypatch):
+    monkeypatch.setenv("CUDA_STAND_IN_FAULT", "python assert 200")
+    (tmp_path / "train.py").write_text(SCRIPT)
+    done = run_script("train.py", "64", options=[*METHODS["int8"], "--set", "cluster.processor=gpu"], cwd=tmp_path)
+    output = done.stdout + done.stderr
+    assert done.returncode != 0 and "device-side assert triggered" in output and "A kernel of the script" in output
+    assert "its device has failed" not in output and "the GPU has failed" not in output
+    assert re.search(r'train.py", line \d+', (tmp_path / "runs/latest/logs/worker-0.log").read_text())
+
+
 def test_nvrtc_compiles_every_kernel_and_the_cache_keeps_them(tmp_path, monkeypatch):
     monkeypatch.delenv("LD_LIBRARY_PATH")
     monkeypatch.setenv("CUDA_STAND_IN_FAULT", "* architecture 90")
