@@ -93,6 +93,9 @@ def open_gpu(address: int, torch_folder: str) -> str:
     Opens the GPU with this address outside a run, and returns its name. Raises InvalidArgument unless its kernels give the CPU's bits.
     """
 
+def describe_gpu() -> str:
+    """Returns lines about the open GPU's compiler and its pinned memory."""
+
 def share_gpu(peak: int, held: int) -> None:
     """See `share_model_gpu` in paceline/runtime/worker_gpu.h."""
 

@@ -125,6 +125,7 @@ def describe_processor() -> list[str]:
         return [f"The servers compute on the CPU: {error}"]
     return [
         f"GPU kernels on {name}: same bits as the CPU",
+        *_worker.describe_gpu().splitlines(),
         f"The servers compute on the GPU if the model has {_worker.MIN_GPU_WEIGHTS:,} weights or more, and they fit",
     ]
 

@@ -20,6 +20,12 @@ Result<std::string> attach_gpu(std::uintptr_t address, const std::string& torch_
   return processor.gpu()->context().properties().name;
 }
 
+std::string describe_pinning(const cuda::Pinning& pinning) {
+  if (pinning.of_own && pinning.of_peers) return "Shared memory can be pinned";
+  return cat(pinning.of_own ? "Read-only" : "Shared",
+             " memory cannot be pinned, so the CPU copies it through a pinned buffer");
+}
+
 }  // namespace
 
 void bind_gpu(nb::module_& module) {
@@ -32,6 +38,14 @@ void bind_gpu(nb::module_& module) {
       "address"_a, "torch_folder"_a,
       "Opens the GPU with this address outside a run, and returns its name. Raises "
       "InvalidArgument unless its kernels give the CPU's bits.");
+  module.def(
+      "describe_gpu",
+      [] {
+        cuda::Gpu* const gpu = runtime::live_processor().gpu();
+        if (gpu == nullptr) return std::string();
+        return cat("Compiled by ", gpu->compiler(), "\n", describe_pinning(gpu->try_pinning()));
+      },
+      kNoGil, "Returns lines about the open GPU's compiler and its pinned memory.");
   module.def(
       "share_gpu",
       [](std::uint64_t peak, std::uint64_t held) {

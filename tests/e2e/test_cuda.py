@@ -2,6 +2,7 @@
 
 import collections
 import json
+import os
 import re
 import subprocess
 import sys
@@ -195,12 +196,23 @@ def test_an_assert_of_the_script_is_no_failure_of_the_gpu(tmp_path, monkeypatch)
     assert re.search(r'train.py", line \d+', (tmp_path / "runs/latest/logs/worker-0.log").read_text())
 
 
+def describe_processor(folder):
+    code = "import sim_device, paceline.doctor; print(*paceline.doctor.describe_processor())"
+    environment = os.environ | {"PYTHONPATH": f"{BUILD / 'python'}:{os.environ['PYTHONPATH']}"}
+    return subprocess.check_output([sys.executable, "-c", code], text=True, cwd=folder, env=environment)
+
+
+def test_doctor_says_that_a_gpu_cannot_pin_read_only_memory(tmp_path, monkeypatch):
+    monkeypatch.setenv("CUDA_STAND_IN_FAULT", "* no_read_only")
+    said = describe_processor(tmp_path)
+    assert f"NVRTC 20.0 in {STAND_IN}, for sm_10" in said and "Read-only memory cannot be pinned" in said
+
+
 def test_nvrtc_compiles_every_kernel_and_the_cache_keeps_them(tmp_path, monkeypatch):
     monkeypatch.delenv("LD_LIBRARY_PATH")
     monkeypatch.setenv("CUDA_STAND_IN_FAULT", "* architecture 90")
-    monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"), prepend=":")
-    code = "import sim_device, paceline.doctor; print(*paceline.doctor.describe_processor())"
-    said = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, cwd=tmp_path)
-    assert "GPU kernels on stand-in: same bits as the CPU" in said.stdout
+    said = describe_processor(tmp_path)
+    assert "GPU kernels on stand-in: same bits as the CPU" in said and "Shared memory can be pinned" in said
+    assert re.search(r"NVRTC 13.0 in \S+/nvidia/cu13/lib, for sm_90", said)
     binaries = [path.read_bytes() for path in (tmp_path / "cache/paceline/kernels").iterdir()]
     assert len(binaries) == 13 and all(binary[64:].startswith(b"\x7fELF") for binary in binaries)

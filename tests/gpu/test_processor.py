@@ -42,6 +42,8 @@ def test_doctor_finds_the_bits_of_the_cpu(tmp_path, processes):
     doctor.wait()
     (line,) = re.findall(r".*GPU kernels.*", doctor.output())
     assert "same bits as the CPU" in line
+    assert re.search(r"Compiled by NVRTC \d+\.\d+ in /.*, for sm_\d+", doctor.output())
+    assert re.search("memory can(not)? be pinned", doctor.output())
 
 
 @pytest.mark.parametrize("name", DETERMINISTIC_RUNS)
