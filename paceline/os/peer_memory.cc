@@ -1,6 +1,5 @@
 #include "paceline/os/peer_memory.h"
 
-#include <algorithm>
 #include <memory>
 #include <utility>
 #include <vector>

@@ -1,6 +1,5 @@
 #include "paceline/trainers/tabular/dates.h"
 
-#include <algorithm>
 #include <chrono>
 #include <cmath>
 #include <string>

@@ -1,6 +1,5 @@
 #include "paceline/trainers/tabular/notation.h"
 
-#include <algorithm>
 #include <cmath>
 
 #include "paceline/base/text.h"
