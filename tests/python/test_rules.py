@@ -7,11 +7,12 @@ import types
 import numpy
 import pytest
 import torch
-from fake_run import FakeBackend, FakeRun
+from fake_run import FakeBackend, FakeRun, sparse_session
 from paceline._adapters.batch_count import BatchCount
 from paceline._base.backend import Assignment, AuditResult, Effect, Part
 from paceline._data import checksums
 from paceline._state import gradient_hooks
+from paceline._step import resume
 from paceline._step.phase import OpenPhase
 from paceline._worker import Answer
 from test_iterables import each_thread_is_a_process, prepare  # noqa: F401
@@ -394,6 +395,28 @@ def test_the_servers_refuse_clipping_before_a_further_backward_pass(monkeypatch)
     assert "once just before optimizer.step()" in text and not pushes
 
 
+@pytest.mark.parametrize("way", ["clamp", "none", "zeros", "nothing"])
+def test_the_servers_refuse_an_edit_between_two_backward_passes_unless_it_clears(monkeypatch, way):
+    def loop(model, optimizer, batches):
+        for x in batches:
+            optimizer.zero_grad()
+            mean(model, x).backward()
+            if way == "clamp":
+                model.bias.grad.data.clamp_(-1e-3, 1e-3)
+            elif way != "nothing":
+                optimizer.zero_grad(set_to_none=way == "none")
+            mean(model, x).backward()
+            optimizer.step()
+
+    if way == "clamp":
+        text, pushes = refusal(monkeypatch, loop, rank=0)
+        assert "changes its gradients after backward()" in text and not pushes
+    else:
+        worker = Worker(monkeypatch, steps=14)  # Its second audit follows some pushes.
+        loop(worker.model, worker.optimizer, worker.loader)
+        assert len(worker.servers.pushes) == 14 and len(worker.reports) > 1
+
+
 @pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16])
 def test_hooks_are_tested_in_16_bits(dtype):
     weight = nn.Parameter(torch.ones(1, 4, dtype=dtype))
@@ -573,30 +596,85 @@ def test_a_count_of_steps_or_one_for_the_log_keeps_sharing(loop):
     assert not run_both(loop)
 
 
-@pytest.mark.parametrize("way", ["samples", "steps"])
-def test_a_scheduler_that_reads_a_count_of_samples_is_stopped(way):
-    def schedule(seen):
-        return lambda steps: 1 - steps * 8 / seen
+def scheduled(way):
+    """Returns a script whose scheduler follows the samples in this way, or else the steps."""
 
     def script(session):
+        class Own(torch.optim.lr_scheduler.LRScheduler):
+            images = 0
+
+            def get_lr(self):
+                return [0.05 * (1 - (sum(sizes) if way == "hidden" else self.images) / 200)]
+
+        class Reads(torch.optim.lr_scheduler.LRScheduler):
+            def get_lr(self):
+                return [0.05 * (1 - seen / 200)]
+
         torch.manual_seed(0)
-        model, seen = nn.Linear(4, 1), 0
+        model, seen, sizes, factor = nn.Linear(4, 1), 0, [], lambda steps: 1 - steps / 200
         optimizer = torch.optim.SGD(model.parameters(), 0.05)
-        factor = (lambda _: 1 - seen / 200) if way == "samples" else schedule(200)
-        scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, factor)
+        if way in ("class", "attribute", "hidden", "own steps"):
+            scheduler = (Reads if way == "class" else Own)(optimizer)
+        else:
+            scheduler = torch.optim.lr_scheduler.LambdaLR(
+                optimizer, (lambda _: factor(seen)) if way == "lambda" else factor
+            )
         vars(paceline.script._script).update(session=session, loop=None, window=None)
         *_, batches = paceline.prepare(model, optimizer, scheduler, DataLoader(X, 8))
-        for x in batches:
-            step(model, optimizer, x)
-            seen += len(x)
-            scheduler.step()
+        if way == "argument":
+            for x in batches:
+                step(model, optimizer, x)
+                seen += len(x)
+                scheduler.step(seen)
+        else:
+            for x in batches:
+                step(model, optimizer, x)
+                seen += len(x)
+                sizes.append(len(x))
+                scheduler.images = seen if way == "attribute" else 8 * paceline.steps()
+                scheduler.step()
         if session:
             session.backend.run.reached.pop(session.settings.rank)
         return model.state_dict()
 
+    return script
+
+
+@pytest.mark.filterwarnings("ignore:The epoch parameter")
+@pytest.mark.parametrize(
+    "way, kind, cause",
+    [
+        ("lambda", "sample_count", "`seen` counts"),
+        ("class", "sample_count", "`seen` counts"),
+        ("attribute", "sample_count", "`self.images` counts"),
+        ("argument", "sample_count", "`seen` counts"),
+        ("hidden", "own_rate", "different learning rates"),
+        ("steps", None, ""),
+        ("own steps", None, ""),
+    ],
+)
+def test_a_scheduler_that_follows_a_count_of_samples_is_stopped(way, kind, cause):
     run = FakeRun(lambda _: [5, 3], audit=True)
-    torch.testing.assert_close(run.train(script, 2)[0], script(None))
-    assert ("`seen` counts" in run.findings.get((Effect.MULTIPLE, "sample_count"), "")) == (way == "samples")
+    torch.testing.assert_close(run.train(scheduled(way), 2)[0], scheduled(way)(None))
+    assert cause in run.findings[Effect.MULTIPLE, kind] if kind else not run.findings
+
+
+@pytest.mark.parametrize("loop", [budget, registered, by_steps, only_for_the_log])
+@pytest.mark.parametrize("event", ["resume", "resume, accepted", "missed steps", "calm"])
+def test_a_declared_loop_commits_no_step_with_a_wrong_count_of_samples(monkeypatch, loop, event):
+    monkeypatch.setattr(resume, "saved_loop", lambda _: resume.SavedLoop())
+    accepted, steps = "counter" if "accepted" in event else "", range(3 * (event == "missed steps"), 12)
+    session = sparse_session(steps, run_is_resumed="resume" in event, accept_difference=accepted)
+    monkeypatch.setattr(resume, "load_weights", lambda *_: False)
+    objects = prepare(session, DataLoader(X, 8), depends_on_iteration_count=False)
+    if loop is budget and event in ("resume", "missed steps"):
+        with pytest.raises(paceline.InvalidArgument, match="`seen` counts samples.*paceline.steps"):
+            loop(*objects)
+        assert session.backend.steps == list(steps)
+    else:
+        loop(*objects)
+        assert not session.backend.steps
+        assert ((Effect.DIFFERENCE, "sample_count") in session.backend.findings) == bool(loop is budget and accepted)
 
 
 def hidden_schedule(model, optimizer, batches):

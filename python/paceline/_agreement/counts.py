@@ -31,12 +31,16 @@ class Growth(NamedTuple):
 
 
 def read_loop(schedules: Iterable[Schedule]) -> Values:
-    """Returns the numbers by which the running loops and a `LambdaLR` decide. It runs no code of the script."""
+    """Returns the numbers by which the running loops and the schedulers decide. It runs no code of the script."""
     values: Values = {}
-    for file, uses, scope in _scopes(schedule.scheduler for schedule in schedules):
+    schedulers = [one for own in schedules for one in (own.scheduler, *_compat.inner_schedulers(own.scheduler))]
+    for file, uses, scope in _scopes(schedulers):
         for use in uses:
             if (value := _read(scope, use.path)) is not None:
-                values.setdefault((file, use), (value, [_read(scope, path) for path in use.divisors]))
+                owners = _follow(scope, use.path)[:-1]
+                is_restored = any(isinstance(owner, State) or id(owner) in map(id, schedulers) for owner in owners)
+                divisors = [_read(scope, path) for path in use.divisors]
+                values.setdefault((file, use._replace(is_restored=is_restored)), (value, divisors))
     return values
 
 
@@ -45,14 +49,23 @@ def _scopes(schedulers: Iterable[object]) -> Iterator[tuple[str, list[Use], Mapp
     for frame in frames:
         if uses := loop_code.uses(file := frame.f_code.co_filename, frame.f_lineno):
             yield file, uses, ChainMap(frame.f_locals, frame.f_globals)
-    for scheduler in [one for outer in schedulers for one in (outer, *_compat.inner_schedulers(outer))]:
-        for given in getattr(scheduler, "lr_lambdas", ()):
-            if isinstance(function := getattr(given, "__func__", given), FunctionType):
-                scope = {"self": getattr(given, "__self__", None)}
+    for scheduler in schedulers:
+        for owner, function in _rate_functions(scheduler):
+            if isinstance(function, FunctionType):
+                scope = {"self": owner}
                 with contextlib.suppress(ValueError):  # One of its variables has no value yet.
                     variables = inspect.getclosurevars(function)
                     scope |= {**variables.globals, **variables.nonlocals}
                 yield function.__code__.co_filename, loop_code.rate_uses(function, scope, frames), scope
+
+
+def _rate_functions(scheduler: object) -> Iterator[tuple[object, object]]:
+    """Yields the functions of a `LambdaLR`, and the members of a class outside PyTorch, each after its `self`."""
+    for given in getattr(scheduler, "lr_lambdas", ()):
+        yield getattr(given, "__self__", None), getattr(given, "__func__", given)
+    for kind in type(scheduler).__mro__:
+        if not kind.__module__.startswith("torch."):
+            yield from ((scheduler, member) for member in vars(kind).values())
 
 
 class Counts:
@@ -87,13 +100,19 @@ class Counts:
         return is_sum and min(rates) > 1
 
 
-def _read(scope: Mapping[str, object], path: Path) -> float | None:
-    value = scope.get(str(path[0]))
+def _follow(scope: Mapping[str, object], path: Path) -> list[object]:
+    """Returns the object at each part of the path."""
+    found = [scope.get(str(path[0]))]
     for key in path[1:]:
-        if isinstance(value, State) and (growth := growth_of(value, str(key))) is not None:
-            value = growth
+        if isinstance(owner := found[-1], State) and (growth := growth_of(owner, str(key))) is not None:
+            found.append(growth)
         else:
-            value = dict.get(value if isinstance(value, dict) else _attributes(value), key)
+            found.append(dict.get(owner if isinstance(owner, dict) else _attributes(owner), key))
+    return found
+
+
+def _read(scope: Mapping[str, object], path: Path) -> float | None:
+    value = _follow(scope, path)[-1]
     if isinstance(value, torch.Tensor) and value.ndim == 0 and not (value.is_floating_point() or value.is_meta):
         value = value.item()
     if isinstance(value, bool) or not isinstance(value, (numbers.Integral, float)):

@@ -21,10 +21,11 @@ Path = tuple[object, ...]  # A name, followed by its attributes or constant keys
 
 _LIBRARIES = {"paceline", "torch", *sys.stdlib_module_names}
 _CONVERSIONS = {"abs", "ceil", "float", "floor", "int", "item", "max", "min", "round"}
+_SCHEDULER_CALLS = {"step", "step_update"}  # The second one is timm's.
 
 
 class Use(NamedTuple):
-    """A variable that a loop compares, or from which it computes a learning rate."""
+    """A variable that a loop compares, that it gives to a scheduler, or from which it computes a learning rate."""
 
     path: Path
     line: int
@@ -32,6 +33,7 @@ class Use(NamedTuple):
     divisors: tuple[Path, ...] = ()  # The variables by which the loop divides it first.
     tests_zero: bool = False  # Whether the loop only compares it with 0.
     addends: tuple[ast.expr, ...] = ()  # The right sides of its `+=`.
+    is_restored: bool = False  # Whether it belongs to `paceline.state()` or to a scheduler.
 
     def adds_size(self, rows: int, change: float) -> bool:
         """Says whether a statement such as `seen += len(x)` or `+= x.numel()` explains this change."""
@@ -165,6 +167,9 @@ class _Body:
             yield from (Use(path, node.lineno, sets_rate=True) for path in _paths_in([node.value]))
         elif isinstance(node, ast.Call) and (function := self._called(node)) and _only_sets_rates(function):
             yield from (Use(path, node.lineno, sets_rate=True) for path in _paths_in([*node.args, *node.keywords]))
+        elif isinstance(node, ast.Call) and getattr(node.func, "attr", "") in _SCHEDULER_CALLS:
+            for argument in (*node.args, *(keyword.value for keyword in node.keywords)):
+                yield from _terms(argument)
 
     def _called(self, node: ast.AST) -> ast.FunctionDef | None:
         path = _path(node.func) if isinstance(node, ast.Call) else ()

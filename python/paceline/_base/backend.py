@@ -377,6 +377,9 @@ class ServerBackend(_CommonBackend, Protocol):
     on_edit: Callable[[], None]  # Called before a push whose gradients the script has changed after backward().
     on_other_rates: Callable[[], object]  # Called before a push if this script's rates stay unlike the main script's.
 
+    def check_gradients(self) -> None:
+        """A further backward pass begins. Calls `on_edit` if the script has changed the last one's gradients."""
+
     def count_dry_run(self) -> bool:
         """Returns False unless an audit comes next. The worker then leaves out a step for one more run of its loop."""
 

@@ -128,8 +128,8 @@ class PolicyBackend:
             else None
         )
         self._is_synchronous = traits_of(settings.policy).applies_whole_supersteps
-        # The schedulers of BSP's workers, and those of a framework, are all at the same step.
-        is_by_hand = not (replica.schedules or enrollment.auditing.can_add_dry_runs or self.main_misses_steps)
+        # PyTorch's schedulers on BSP's workers, and those of a framework, are all at the same step.
+        is_by_hand = replica.has_own_rates and not (enrollment.auditing.can_add_dry_runs or self.main_misses_steps)
         rates = MainRates(self._worker, settings, self._is_synchronous, lambda: self.on_other_rates())
         may_differ = self._step_positions > 1 and not self._has_groups and (is_by_hand or not self._is_synchronous)
         self._main_rates = rates if may_differ else None
@@ -334,6 +334,9 @@ class PolicyBackend:
     def main_inputs(self) -> int | None:
         result = self.result.latest()
         return result.step if result else None
+
+    def check_gradients(self) -> None:
+        self._push.check_between_passes()
 
     def share_loss(self, loss: float) -> None:
         self._update.loss = loss if math.isfinite(loss) else None

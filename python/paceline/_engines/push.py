@@ -90,6 +90,15 @@ class Push:
             self._unsent -= 1
             self._send(buckets[self._unsent])
 
+    def check_between_passes(self) -> None:
+        """The script may clear a gradient before its next backward pass, because that is right on a part too."""
+        if self.present or not self._sums:  # No pass of an open push has come before.
+            return
+        sums, others = self._read(self._gradients(sorted(self._sums)), None, reciprocal(float(self._scale)))
+        kept = {index: own for index, own in sums.items() if own or (index in others and others[index] != 0)}
+        if self._has_changed(kept, others):
+            self._on_edit()
+
     def _end_backward(self) -> None:
         if self.clipping.max_norm or self.clipping.max_value:
             self._on_edit()

@@ -172,6 +172,11 @@ class Replica:
         return any(map(_compat.has_scaled, self.scalers))
 
     @property
+    def has_own_rates(self) -> bool:
+        """Whether the script's own code may set the learning rates, by hand or in the class of a scheduler."""
+        return not (self.schedules and all(schedule.is_from_pytorch for schedule in self.schedules))
+
+    @property
     def unknown_optimizers(self) -> list[object]:
         """Optimizers and wrappers that may keep a copy of the weights, as Lookahead does.
 

@@ -83,6 +83,11 @@ class Schedule:
         return not (self._interval or self._updates or self._is_checked)
 
     @property
+    def is_from_pytorch(self) -> bool:
+        schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
+        return all(type(scheduler).__module__.startswith("torch.optim.") for scheduler in schedulers)
+
+    @property
     def follows_steps(self) -> bool:
         return self._interval == "step" and self.is_repeatable
 
@@ -166,8 +171,7 @@ class Schedule:
             self.is_repeatable = False
         own, name = self._own_state(), type(self.scheduler).__name__
         # Other packages' schedulers may keep state outside `state_dict()`.
-        schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
-        if own is None or not all(type(scheduler).__module__.startswith("torch.optim.") for scheduler in schedulers):
+        if own is None or not self.is_from_pytorch:
             self._repeat(calls - self._calls)
         if own is not None:
             if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:

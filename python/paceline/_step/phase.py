@@ -51,7 +51,7 @@ class OpenPhase:
         self.gradients = GradientAverager(replica.model, replica.scalers, scales, joins_passes=setup.has_own_loop)
         self.sharing = sharing = Sharing(setup, backend)
         self.books = Books(setup, backend, replica, cursor, self.gradients, sharing)
-        whole_gradients = WholeGradients(setup, replica.model, self.gradients, sharing)
+        whole_gradients = WholeGradients(setup, backend, replica.model, self.gradients, sharing)
         noise = NoiseWatch(setup, backend, replica)
         writes = ForwardWrites(setup, backend, replica.model)
         self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise, writes, notes)
@@ -77,8 +77,8 @@ class OpenPhase:
             self.shared_rate,
             whole_gradients,
         ]
-        if setup.has_own_loop and sharing.may_divide:
-            self.watchers.append(SampleCounts(setup, replica, sharing))
+        if setup.has_own_loop and setup.division.batch_size:
+            self.watchers.append(SampleCounts(setup, replica, counters.tracker, sharing))
         if isinstance(setup.order, RowStream):
             self.watchers.append(SameBatches(setup, setup.order, notes, sharing))
         if backend.replicates:

@@ -20,6 +20,7 @@ from paceline._state.tensors import FlatModel
 from paceline._state.values import checksums
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.watchers.sharing import STOPPED
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
 
@@ -85,7 +86,7 @@ class ForwardWrites(Watcher):
             return
         model.written_in_forward.update(written)
         text = f"a forward pass changes the parameter {min(map(model.name_of, written))}"
-        self._report(Effect.NO_SERVERS, "servers", "")
+        self._report(Effect.NO_SERVERS, STOPPED, "")
         if not setup.must_slice:
             fix = f"Change the weights after optimizer.step() instead. {advice.SLICED_BATCHES}"
             whole = f"{text}, so each step stays on one worker. {fix}"

@@ -1,4 +1,4 @@
-"""Gives all workers of a step the same learning rate, if the script sets that rate by hand."""
+"""Gives all workers of a step the same learning rate, if the script's own code sets that rate."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ class SharedRate(Watcher):
     A worker that applies another rate than its own says so. If its loop has run all steps, the rate may follow a
     count of samples, and the sharing stops.
 
-    `ScheduleFlags` has one value: the rate of the first parameter group. Other groups keep their ratio to it. A
-    script with a scheduler sends no rate: the replica has its schedule, and `SchedulerWatch` needs that value.
+    `ScheduleFlags` has one value: the rate of the first parameter group. Other groups keep their ratio to it. The
+    replica has the whole schedule of PyTorch's classes. If a scheduler takes values, `SchedulerWatch` sends those.
     """
 
     def __init__(
@@ -46,14 +46,15 @@ class SharedRate(Watcher):
         self._setup, self._replica, self._gradients, self._counters = setup, replica, gradients, counters
         self._report = functools.cache(functools.partial(report_unchecked, backend, "own_rate"))
         self._sharing, self._step = sharing, 0
-        self._may_send = setup.has_own_loop and bool(replica.optimizers) and not replica.schedules
+        self._may_send = setup.has_own_loop and bool(replica.optimizers) and replica.has_own_rates
         self._sent: float | None = None  # The script's own rate in this window's last backward pass.
 
     def begin_window(self, step: Step) -> None:
         self._sent, self._step = None, step.window.step
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
-        self._sent = self._own_rate() if self._may_send else None
+        is_free = self._may_send and all([schedule.is_repeatable for schedule in self._replica.schedules])
+        self._sent = self._own_rate() if is_free else None
         if self._sent is not None:
             priority = self._counters.steps_made + (1.5 if self._setup.settings.is_main_now else 1)
             self._gradients.schedule_flags = ScheduleFlags(priority, self._sent)
@@ -68,7 +69,9 @@ class SharedRate(Watcher):
         winner = self._gradients.reduced_schedule_flags
         if self._sent is None or not winner.priority or winner.value == self._sent:
             return own
-        if not (winner.priority == self._gradients.schedule_flags.priority + 0.5 and self.on_other_rates()):
+        is_main_rate = winner.priority == self._gradients.schedule_flags.priority + 0.5
+        # Two machines may round a cosine differently.
+        if not (math.isclose(winner.value, self._sent) or (is_main_rate and self.on_other_rates())):
             self._report(
                 f"{_OTHER_RATES}, so all apply that of the script that has made the most steps. Please {_FIX}"
             )

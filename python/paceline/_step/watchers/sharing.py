@@ -10,6 +10,8 @@ from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 from paceline.errors import InvalidArgument
 
+STOPPED = "stopped"  # lockstep::kStopped
+
 
 class Sharing(Watcher):
     """Knows in which steps the main script has lacked samples, as far as this worker can tell."""
@@ -33,17 +35,21 @@ class Sharing(Watcher):
         The shared steps from `since` on get the `effect`. With None, the earlier steps were right.
         """
         setup, backend, shared = self._setup, self._backend, self._shared
-        if kind in self._stopped and (backend.replicates or setup.must_slice):  # A script may catch a refusal.
+        if kind in self._stopped and (backend.replicates or self.accepts(kind)):  # A script may catch a refusal.
             return
         self._stopped.add(kind)
         text = f"{loop_code.place()}: {cause}".removeprefix(": ")
-        if setup.must_slice or (kind == "sample_count" and "counter" in setup.settings.accepted_topics):
+        if self.accepts(kind):
             return backend.report(effect, kind, f"{text}. {fix[0].upper()}{fix[1:]}")
         if since is not None and shared and since < shared.stop:
             doubt = f"{text}. Steps {max(since, shared.start) + 1} to {shared.stop} are in doubt"
             backend.report(effect if backend.replicates else Effect.UNCHECKED, kind, doubt)  # No further push follows.
         if not backend.replicates:
             raise InvalidArgument(cause, f"{fix}. Or leave out {advice.SERVER_OPTION}")
-        backend.report(Effect.NO_SERVERS, "servers", "")
+        backend.report(Effect.NO_SERVERS, STOPPED, "")
         text = f"{text}, so each step stays on one worker. {fix[0].upper()}{fix[1:]}"
         backend.report(Effect.MULTIPLE, kind, text, setup.division.global_batch)
+
+    def accepts(self, kind: str) -> bool:
+        """Says whether the user wants to train on, with this cause in the verdict."""
+        return self._setup.must_slice or (kind == "sample_count" and "counter" in self._setup.settings.accepted_topics)

@@ -5,8 +5,12 @@ Lockstep averages the gradients before the script reads them. On the parameter s
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from torch.autograd.graph import Node
 from torch.utils.hooks import RemovableHandle
 
+from paceline._base.backend import Backend
 from paceline._data.division import Iteration
 from paceline._state import gradient_hooks
 from paceline._state.tensors import FlatModel
@@ -22,12 +26,24 @@ _HOW_TO_CLIP = "clip with torch.nn.utils.clip_grad_norm_ or clip_grad_value_, on
 class WholeGradients(Watcher):
     """The main script's hooks get no made-up gradients, because they may log them."""
 
-    def __init__(self, setup: Setup, model: FlatModel, gradients: GradientAverager, sharing: Sharing) -> None:
-        self._setup, self._model, self._gradients, self._sharing = setup, model, gradients, sharing
+    def __init__(
+        self, setup: Setup, backend: Backend, model: FlatModel, gradients: GradientAverager, sharing: Sharing
+    ) -> None:
+        self._setup, self._backend, self._model = setup, backend, model
+        self._gradients, self._sharing = gradients, sharing
         self._next_hook = -1  # PyTorch's count of all hooks at the last search.
         self._tested: set[tuple[int, object]] = set()
 
+    def before_backward(self, roots: Sequence[Node | None]) -> None:
+        if self._gradients.backward_passes:
+            self._check_pending()
+            if self._sharing.is_part and not self._backend.replicates:
+                self._backend.check_gradients()
+
     def begin_iteration(self, step: Step, one: Iteration) -> None:
+        self._check_pending()
+
+    def _check_pending(self) -> None:
         if self._gradients.has_changed_pending and (self._sharing.is_part or not self._setup.settings.policy):
             cause = "the script changes its gradients between two batches of a step, where a worker has only its own"
             self._sharing.stop("early_clipping", cause, _HOW_TO_CLIP)
