@@ -114,6 +114,16 @@ class Case:
         return self.may_count and (self.evaluation in ("by_steps", "early_stop") or self.saving == "best")
 
     @property
+    def loses_count(self):
+        """Whether the day restarts a count of samples that decides, in a loop that has declared to keep none."""
+        return self.own_habit.startswith("sample_") and self.restarts_a_script and not self.may_count
+
+    @property
+    def edits_unfrozen_layer(self):
+        """Whether the resume has a new rate, after a callback has derived another one from the old rate."""
+        return self.day == "resume_new_rate" and self.loop == "lightning" and self.callbacks == "finetuning"
+
+    @property
     def resumes(self):
         return self.day.startswith("resume")
 
@@ -139,10 +149,8 @@ class Case:
 
     @property
     def victim(self):
-        """Rank of the worker that has the fault. With a hazard the others may sit out, so it is the fastest one."""
-        if not self.is_healthy:
-            return SLOWNESS[self.fleet].index(1)
-        return int(self.day in ("stall", "resume_stall", "kill"))
+        """Rank of the worker that has the fault. With a hazard, only the main worker is sure to train."""
+        return int(self.is_healthy and self.day in ("stall", "resume_stall", "kill"))
 
     @property
     def fault_step(self):

@@ -32,6 +32,12 @@ def errors(case, alone, shared):
     if case.own_habit == "cycled":  # The run must refuse the first step of the second epoch.
         is_refused = "for 0 batches of the run" in shared.output and shared.updates[-1]["step"] <= EPOCH_STEPS
         return [] if is_refused else ["the run has let the script step without a batch"]
+    if case.loses_count and shared.has_had_fault:  # A stop takes one more step, and the refusal drops the next one.
+        is_refused = "`seen` counts samples" in shared.output and shared.updates[-1]["step"] <= case.fault_step + 3
+        return [] if is_refused else ["the run has let the script go on with a wrong count"]
+    if case.edits_unfrozen_layer and shared.has_had_fault:
+        is_refused = shared.exit_codes == [130, 4] and "This edit cannot take effect" in shared.output
+        return [] if is_refused else ["the run has taken a new rate for a layer that a callback has added"]
     if shared.exit_codes != ([130, 0] if case.resumes and shared.has_had_fault else [0]):
         return [f"the run has ended with the exit codes {shared.exit_codes}"]
     check = _check_new_rate if case.day == "resume_new_rate" else _check_result
@@ -181,6 +187,8 @@ def _compare_files(case, alone, shared):
         for known in (name, *copies):
             found.pop(known, None)
     for name in found:
+        if name.endswith("/paceline.json"):  # The run adds its step to a state of Accelerate.
+            continue
         if case.restarts_a_script and _OLDER.search(name):  # The run keeps a file that the script removes.
             continue
         # If Lightning saves during a stop, the resumed run saves that step again under another name, and deletes only
