@@ -617,8 +617,9 @@ void Scheduler::note_slow_main(std::span<const Candidate> candidates) {
 
 // Says whether workers are idle only because the batch cannot be divided. If a step depends on its
 // worker or on its loop's position, no other way helps, and the audit has said what to change.
+// The same holds for a loop that a worker has stopped from sharing.
 bool Scheduler::needs_sharing_hint(std::span<const Candidate> candidates) const {
-  return candidates.size() > 1 && planner_input_.is_indivisible() &&
+  return candidates.size() > 1 && planner_input_.is_indivisible() && !run_.findings.is_stopped() &&
          run_.progress.rule().audit_result != protocol::AuditResult::Varies;
 }
 

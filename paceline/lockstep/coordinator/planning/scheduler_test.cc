@@ -51,6 +51,9 @@ TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDividedAndTheServersTa
   scheduler.take(kMain, {.effect = NoServers});
   EXPECT_FALSE(has_hint());
   EXPECT_NE(run.stats.lockstep->reason.find(kWholeBatchHint), std::string::npos);
+  scheduler.take(kMain, {.effect = NoServers, .kind = kStopped});
+  EXPECT_FALSE(has_hint());
+  EXPECT_EQ(run.stats.lockstep->reason.find(kWholeBatchHint), std::string::npos);
 }
 
 TEST_F(SchedulerTest, AWholeBatchStaysOnTheMainWorkerUnlessThatCannotTrain) {

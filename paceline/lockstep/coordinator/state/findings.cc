@@ -16,6 +16,7 @@ void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
   if (finding.effect == Sliced) metrics_.note_sliced();
   if (finding.effect == NoServers) suits_servers_ = false;
+  if (finding.kind == kStopped) is_stopped_ = true;
   if (finding.effect == NoMerges || finding.effect == NoServers) return;
   // The summary shows these reasons. They are too common for a warning.
   if (finding.effect == Unchecked) return metrics_.add_unchecked({finding.kind, finding.text});

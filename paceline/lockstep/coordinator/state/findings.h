@@ -15,6 +15,8 @@ inline constexpr const char* kLostChange = "lost_change";
 // The kinds of two notes without text, in which a script tells the types of its gradients.
 inline constexpr const char* kComputesInBFloat16 = "computes_in_bfloat16";
 inline constexpr const char* kHasWideWeights = "has_wide_weights";  // Not all have bfloat16.
+// The kind of a NoServers finding if the script must change before its steps can be shared.
+inline constexpr const char* kStopped = "stopped";
 
 // Keeps what the workers have found out about their script, and records the facts for the verdict.
 // Each worker reports the same findings, so the user would otherwise see each warning many times.
@@ -33,6 +35,7 @@ class Findings {
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }
   bool suits_servers() const { return suits_servers_; }
+  bool is_stopped() const { return is_stopped_; }
   void note_merge();
   void note_lost_change();
   void note_rounded_gradient();
@@ -46,6 +49,7 @@ class Findings {
   std::set<std::string> warnings_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
   bool has_merged_ = false;
+  bool is_stopped_ = false;
   bool suits_servers_ = true;  // It outlasts a phase, because a hint is about the whole script.
 };
 

@@ -49,6 +49,8 @@ std::string advice_on_waiting(const Json& status) {
   const std::string reason = text(status, "reason");
   if (const auto hint = reason.find(lockstep::kWholeBatchHint); hint != std::string::npos)
     return cat(", because the batch cannot be divided. ", reason.substr(hint));
+  if (reason.find("cannot be divided") != std::string::npos)  // A warning has named the edit.
+    return ", because the batch cannot be divided";
   if (idle > all / 2 && !list(status, "partitions").empty())
     return ", mostly because some are idle: more partitions would give them work";
   if (idle > all / 2) {
