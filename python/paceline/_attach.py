@@ -182,10 +182,12 @@ def to_accelerate(module: ModuleType) -> None:
 
 
 def _begin_own_loop(caller: advice.Caller, objects: tuple[object, ...]) -> None:
-    from paceline import script
+    from paceline._interface.arguments import Arguments
+    from paceline._interface.own_loop import script
+    from paceline._step.session import current
 
     environment.claim_worker()
-    script.begin_own_loop(caller, objects)
+    script.begin_training(current(), caller, Arguments.sort(objects))
 
 
 def _forbid(library: str, owner: object, name: str) -> None:

@@ -361,7 +361,7 @@ class _Fit:
 
     def name_partial_metrics(self) -> None:
         """Lightning would have to wait for all workers to combine their values."""
-        if not self._session.loss_report.is_shared:
+        if not self._session.watchers.loss_report.is_shared:
             return
         names = self._loop.logged_names - self._named
         if names and self.feeder.is_main:
@@ -505,7 +505,7 @@ class _Fit:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
             if self._has_only_lightnings_averages:
                 # They follow global_step, which an aborted step does not move.
-                self._session.counters.on_should_step()
+                self._session.watchers.counters.dependencies.on_should_step()
             self._iteration = work, number, step
             with self._hiding(work.window, one):
                 if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):

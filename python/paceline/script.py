@@ -9,41 +9,35 @@ steps `.grad` has the mean of all workers after `backward()`. `optimizer.step()`
 batches that must not count. docs/reference/contract.md says what else a script may rely on.
 """
 
-# To follow a step, read `prepare` and go on in `_adapters/loops.py`. python/README.md describes the whole path.
+# To follow a step, read `prepare` and go on in `_interface/own_loop.py`. python/README.md has the whole path.
 
 from __future__ import annotations
 
-import contextlib
-import dataclasses
 import os
 import pathlib
-import sys
-import time
-import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Literal, SupportsFloat, TypeVar
 
 import torch
 
-from paceline import _copies
-from paceline._adapters import accelerator, hub, saved_steps, trackers
-from paceline._adapters.counted_steps import CountedStepLoop
-from paceline._adapters.loops import LoaderLoop, OwnDataLoop, follow_other_loader
-from paceline._adapters.trainings import Trainings
-from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop, shares_micro_batches
+from paceline._adapters import trackers
+from paceline._adapters.loops import OwnDataLoop
+from paceline._adapters.windows import MicroBatchLoop
 from paceline._agreement import data_set
 from paceline._base import advice, environment, saved_files, saved_folders, saving, versions
 from paceline._base.arguments import checked_count
-from paceline._data import sources
-from paceline._data.generators import offset_seeds
+from paceline._base.environment import in_run
 from paceline._data.partitions import checked_partitions, concatenation
 from paceline._data.stream import is_reading
 from paceline._data.totals import add, measure
+from paceline._interface.arguments import Arguments, check_options
+from paceline._interface.counts import steps_in_run
+from paceline._interface.own_loop import script as _script
 from paceline._state.tensors import parameters_of
 from paceline._state.variables import State
 from paceline._step import resume, telemetry
 from paceline._step.session import current, shared_files
-from paceline.errors import InvalidArgument, Unavailable
+from paceline.errors import InvalidArgument
 
 __all__ = [
     "Optimizer",
@@ -67,25 +61,6 @@ __all__ = [
 ]
 
 OptimizerT = TypeVar("OptimizerT", bound=torch.optim.Optimizer)
-
-
-@dataclasses.dataclass
-class _Script:
-    """What this module remembers between calls."""
-
-    loop: LoaderLoop | OwnDataLoop | None = None
-    window: BatchWindow | BackwardWindow | None = None  # Counter of micro-batches, unless a run shares the loader.
-    size: int = 0
-    size_time: float = float("-inf")
-    steps_alone: int = 0
-    step_counter: contextlib.ExitStack = dataclasses.field(default_factory=contextlib.ExitStack)
-    # Without a run: the optimizers that are known, and whether `steps()` counts the steps of each.
-    is_counted: weakref.WeakKeyDictionary[torch.optim.Optimizer, bool] = dataclasses.field(
-        default_factory=weakref.WeakKeyDictionary
-    )
-
-
-_script = _Script()
 
 
 # ---- before the loop ----
@@ -236,114 +211,27 @@ def prepare(
     >>> model, optimizer, loader = prepare(model, optimizer, loader)
     """
     accumulation = 1 if gradient_accumulation_steps is None else gradient_accumulation_steps
-    if not isinstance(accumulation, int) or accumulation < 1:
-        raise InvalidArgument(f"gradient_accumulation_steps is {accumulation!r}", "give an integer of at least 1")
-    if loss_reduction not in ("mean", "sum"):
-        raise InvalidArgument(f"loss_reduction is {loss_reduction!r}", 'give "mean" or "sum"')
-    if split_batches not in (None, True, False):
-        raise InvalidArgument(f"split_batches is {split_batches!r}", "give True, False or None")
-    trainer_class = getattr(sys.modules.get("transformers.trainer"), "Trainer", ())
-    is_trainer = len(objects) == 1 and isinstance(objects[0], trainer_class)
-    if is_trainer and (gradient_accumulation_steps is not None or loss_reduction != "mean"):
+    check_options(accumulation, loss_reduction, split_batches)
+    arguments = Arguments.sort(objects, accumulation, follows_loop=in_run() or accumulation > 1)
+    if arguments.is_trainer and (gradient_accumulation_steps is not None or loss_reduction != "mean"):
         raise InvalidArgument(
             "a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out"
         )
-    if in_run() or accumulation > 1:
-        objects = sources.with_stand_in(objects)
-    if in_run():
-        options: dict[str, Any] = {"split_batches": split_batches, "after_refresh": after_refresh}
-        if is_trainer:
-            versions.require("transformers")
-            versions.require("accelerate")
-            from paceline._adapters.trainer import attach
-
-            attach(objects[0], current(), **options)
-            return objects[0]
-        options |= {"loss_reduction": loss_reduction, "depends_on_iteration_count": depends_on_iteration_count}
-        begin_own_loop("script", objects, accumulation, **options)
-    else:
-        _script.steps_alone = 0
-        for earlier in saved_steps.prepared_alone()[0]:
-            _script.is_counted.setdefault(earlier, False)
-        for component in objects:
-            if isinstance(optimizer := getattr(component, "optimizer", component), torch.optim.Optimizer):
-                _count_steps_of(optimizer)
-    _script.window = _count_micro_batches(objects, accumulation)
-    return objects[0] if len(objects) == 1 else objects
-
-
-def begin_own_loop(caller: advice.Caller, objects: tuple[object, ...], accumulation: int = 1, **options: Any) -> None:
-    """Begins a training in the script's own loop, for `prepare` or for a framework that has attached by itself."""
-    session = current()
-    Trainings.refuse_late_prepare(session, objects)
-    session.begin_training()
-    if session.components.models:
-        raise InvalidArgument(
-            "paceline.prepare() was called before", "call it once before each training, with everything"
-        )
-    session.configure(**options)
-    advice.caller, advice.entry_point = caller, "paceline.prepare()"
-    hub.note_saves()
-    _prepare_loop(objects, accumulation)
-
-
-def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
-    """Gives the script's objects to the session, and creates the adapter that follows the script's loop."""
-    session = current()
-    session.cleanup.callback(vars(_script).update, loop=None, window=None)
-    loaders = sources.among(objects)
-    session.add(*(component for component in objects if all(component is not loader for loader in loaders)))
-    fix = "write model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
-    if not session.components.models:
-        raise InvalidArgument("paceline.prepare() got no model", fix)
-    if source := sources.choose(loaders[0]) if loaders else None:
-        _script.loop = _share_loader(source, accumulation)
-        for other in loaders[1:]:
-            if type(other) is torch.utils.data.DataLoader:
-                follow_other_loader(session, other)
-    elif not session.components.optimizers:
-        if loaders:
-            raise InvalidArgument("the workers cannot share this loader, and paceline.prepare() got no optimizer", fix)
-        raise InvalidArgument("paceline.prepare() got no DataLoader and no optimizer", fix)
-    elif _script.loop is None:
-        _script.loop = OwnDataLoop(session, accumulation)
-        if rank():
-            offset_seeds(rank())
-    if advice.caller == "script":  # `Trainings` has done this when the framework prepared the model.
-        resume.load_weights(session.setup, session.components.models, session.components.optimizers)
-
-
-def _share_loader(source: sources.Source, accumulation: int) -> LoaderLoop:
-    """Chooses how the workers divide a step. The run must know that before the loop begins.
-
-    Take two equal workers, and a step of 4 micro-batches with 8 samples each. With `LoaderLoop` each worker runs 4
-    iterations of 4 samples, so a counter in the loop stays right. With `MicroBatchLoop` each worker trains 2 whole
-    micro-batches.
-    """
-    session, setup, loader = current(), current().setup, source.iterable
-    if source.has_rows and accumulation == 1 and setup.settings.policy:
-        return CountedStepLoop(session, source)
-    is_accelerated = hasattr(loader, "gradient_state")
-    leaves_windows_to_accelerate = is_accelerated and loader.gradient_state.num_steps > 1
-    if leaves_windows_to_accelerate:
-        accumulation = loader.gradient_state.num_steps
-    divides_micro_batches = shares_micro_batches(setup, source, accumulation)
-    if is_accelerated:
+    options: dict[str, Any] = {"split_batches": split_batches, "after_refresh": after_refresh}
+    if not in_run():
+        _script.steps_alone.begin_training(arguments.optimizers)
+    elif arguments.is_trainer:
+        versions.require("transformers")
         versions.require("accelerate")
-        has_micro_batches = divides_micro_batches and leaves_windows_to_accelerate
-        accelerator.patch_accumulation(sys.modules["accelerate"].Accelerator, has_micro_batches)
-    return (MicroBatchLoop if divides_micro_batches else LoaderLoop)(session, source, accumulation)
+        from paceline._adapters.trainer import attach
 
-
-def _count_micro_batches(objects: tuple[object, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
-    if accumulation == 1 or isinstance(_script.loop, LoaderLoop):
-        return None
-    if loaders := sources.among(objects):
-        return BatchWindow(sources.looped_over(loaders[0]), accumulation)
-    return BackwardWindow(
-        (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()),
-        accumulation,
-    )
+        attach(arguments.objects[0], current(), **options)
+        return objects[0]
+    else:
+        options |= {"loss_reduction": loss_reduction, "depends_on_iteration_count": depends_on_iteration_count}
+        _script.begin_training(current(), "script", arguments, **options)
+    _script.count_micro_batches(arguments)
+    return arguments.objects[0] if len(objects) == 1 else arguments.objects
 
 
 def Optimizer(
@@ -382,21 +270,11 @@ def Optimizer(
         advice.entry_point = "paceline.Optimizer()"
         if not depends_on_iteration_count:
             current().configure(depends_on_iteration_count=False)
-        _prepare_loop((torch.nn.ParameterList(parameters_of(optimizer)) if model is None else model, optimizer), 1)
+        model = torch.nn.ParameterList(parameters_of(optimizer)) if model is None else model
+        _script.add(current(), Arguments.sort((model, optimizer)))
     else:
-        _count_steps_of(optimizer)
+        _script.steps_alone.follow(optimizer)
     return optimizer
-
-
-def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
-    """Counts the steps of this optimizer instead of an earlier one, as a run does."""
-
-    def count(*_: object) -> None:
-        _script.steps_alone += 1
-
-    _script.step_counter.close()
-    _script.step_counter.enter_context(_copies.hidden_hook(optimizer.register_step_post_hook(count)))
-    _script.is_counted.update(dict.fromkeys(_script.is_counted, False) | {optimizer: True})
 
 
 def register_average(average: object) -> None:
@@ -511,7 +389,7 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
         steps = checked_count("the steps of paceline.epochs()", steps, min_value=1)
     if in_run():
         current().recorder.expect_epochs(end)
-        current().loss_report.count_epochs_from(epoch)
+        current().watchers.loss_report.count_epochs_from(epoch)
     while epoch < end:
         if loop := _script.loop:
             if isinstance(loop, OwnDataLoop):
@@ -522,8 +400,8 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
                 )
             epoch = loop.enter(epoch)
         if epoch < end:
-            for watcher in current().process_watchers if in_run() else ():
-                watcher.enter_epoch()
+            if in_run() and (replay := current().watchers.replay):
+                replay.enter_epoch()
             yield epoch
         if in_run() and (current().cursor.is_at_max_steps or current().cursor.has_followed_stop):
             return
@@ -660,7 +538,7 @@ def epoch_loss(alone: float | torch.Tensor) -> float:
     >>> epoch_loss(0.25)
     0.25
     """
-    mean = current().loss_report.mean() if in_run() and current().has_joined else None
+    mean = current().watchers.loss_report.mean() if in_run() and current().has_joined else None
     return float(alone) if mean is None else mean
 
 
@@ -695,11 +573,6 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
 # ---- the state of the run ----
 
 
-def in_run() -> bool:
-    """Says whether `paceline run` or `paceline join` has started this process."""
-    return environment.settings is not None
-
-
 def rank() -> int:
     """Returns this worker's rank, from 0.
 
@@ -713,15 +586,7 @@ def size() -> int:
 
     It asks the run once a second at most. A shared `IterableDataset` gets 1.
     """
-    if environment.settings is None or is_reading():
-        return 1
-    if time.monotonic() > _script.size_time + 1:
-        with contextlib.suppress(Unavailable):
-            known = status()
-            present = [worker for worker in known["workers"] if worker["state"] != "out"]
-            _script.size = len(present) + known.get("other_workers", 0)
-        _script.size_time = time.monotonic()
-    return _script.size or environment.settings.size  # The status counts no worker before training begins.
+    return _script.workers.read(environment.settings) if environment.settings and not is_reading() else 1
 
 
 def is_main() -> bool:
@@ -748,34 +613,7 @@ def steps() -> int:
     `load_state`, a `Trainer` or Lightning has loaded. If a plain loop loads a checkpoint by itself, add that
     checkpoint's steps.
     """
-    if not in_run():
-        return _steps_alone()
-    session = current()
-    if not session.cursor.restores and not session.setup.phase.training:  # The run's replica has yet to arrive.
-        known = max(session.progress.updates, resume.saved_loop(session.settings).steps)
-        if not session.has_joined or known > session.progress.updates:
-            session.variables.note_steps(known)
-            return known
-    step = session.step
-    if session.setup.is_decoded and step and step.window.assignment and not step.has_updated:
-        # The worker's first partition has counted the step already. A loss may depend on this number, so all
-        # partitions need the same one.
-        assignment = step.window.assignment
-        return session.progress.updates - (assignment.step - assignment.parts[0].step)
-    return session.progress.updates
-
-
-def _steps_alone() -> int:
-    """A script for Accelerate needs no `prepare`, so this may be its first call."""
-    optimizers, schedulers = saved_steps.prepared_alone()
-    if not optimizers:
-        return _script.steps_alone
-    if optimizers[-1] not in _script.is_counted:  # As in a run, a new optimizer begins a new training.
-        _script.steps_alone = 0
-        _count_steps_of(optimizers[-1])
-    if not _script.is_counted[optimizers[-1]]:  # It belongs to an earlier training, for example in a notebook.
-        return _script.steps_alone
-    return max(_script.steps_alone, saved_steps.steps_in(optimizers, schedulers))
+    return steps_in_run(current()) if in_run() else _script.steps_alone.read()
 
 
 def status() -> dict[str, Any]:

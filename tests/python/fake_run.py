@@ -101,7 +101,7 @@ class FakeRun:
         self.findings, self.flags, self.suits_servers, self.suits_merges = {}, {}, True, True
         self.computes_in_bfloat16 = False
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
-        self.inputs = self.variables = None
+        self.variables = None
         self.inboxes = collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
         self.shares_evaluations = False
@@ -309,12 +309,6 @@ class FakeBackend:
     def take_evaluations(self):
         return [states.load(states.unpack(message)) for message in self.run.inboxes.pop(self.rank, [])]
 
-    def share_inputs(self, checksum):
-        self.run.inputs = checksum
-
-    def main_inputs(self):
-        return self.run.inputs
-
     def share_decisions(self):
         self.run.decisions = self.replica.decisions
 
@@ -432,12 +426,6 @@ class SparseBackend:
         pass
 
     def take_notes(self):
-        return None
-
-    def share_inputs(self, checksum):
-        pass
-
-    def main_inputs(self):
         return None
 
     def report(self, effect, kind, text, number=0):

@@ -70,7 +70,7 @@ def train(session, source, look):
         if source == "own":
             loop = OwnDataLoop(session, 1)
         else:
-            (batches,) = sources.with_stand_in((batches,))
+            batches = sources.with_stand_in(batches)
             LoaderLoop(session, batches, 1)
     objects = model, optimizer, scheduler, batches, sampler
     look(*objects, scaler)
@@ -147,7 +147,7 @@ def test_an_optimizer_may_pickle_all_its_attributes():
         model = nn.Linear(2, 2)
         optimizer = Whole(model.parameters(), 0.1)
         optimizer._opt_called = True  # A scheduler sets this in plain Python.
-        plain, (batches,) = outline(optimizer), sources.with_stand_in(([torch.ones(8, 2)],))
+        plain, batches = outline(optimizer), sources.with_stand_in([torch.ones(8, 2)])
         if session:
             session.add(model, optimizer)
             LoaderLoop(session, batches, 1)

@@ -7,6 +7,7 @@ import torch
 import fake_run  # noqa: F401, it finds the package and records the constructors
 from paceline._base.environment import Settings
 from paceline._state.schedules import Schedule
+from paceline._step import assembly
 from paceline._step.session import Session
 from torch.optim import lr_scheduler as schedulers
 
@@ -60,7 +61,8 @@ class Script:
         session._update_guard.guard_scheduler = lambda scheduler: Schedule(scheduler, lambda: False, lambda: False)
         session.add(model, self.optimizer, *filter(None, [self.scheduler]))
         session.setup = session._membership.describe(session.setup, session.components, 0)
-        self.replica = session._make_replica()
+        parts = session.setup, session.components, session.progress, session._update_guard, session.variables
+        self.replica = assembly.make_replica(*parts)
 
     def train(self, steps):
         """Returns the settings of each step."""

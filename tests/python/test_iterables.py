@@ -15,6 +15,7 @@ from paceline import script as api
 from paceline._agreement import facts
 from paceline._base.backend import Effect
 from paceline._data import rows, sources, stream
+from paceline._interface.own_loop import Script
 from torch.utils.data import DataLoader
 
 import paceline
@@ -22,7 +23,7 @@ import paceline
 Pair = collections.namedtuple("Pair", "inputs names")
 
 
-class Process(threading.local, api._Script):
+class Process(Script, threading.local):
     session = None
 
 
@@ -204,7 +205,7 @@ def test_a_batch_without_common_rows_stays_whole(batch):
 
 
 def opened(batches):
-    source = sources.choose(*sources.with_stand_in((batches,)))
+    source = sources.choose(sources.with_stand_in(batches))
     (order := source.order(source.loader)).begin(0)
     return order
 

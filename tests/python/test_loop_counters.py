@@ -11,6 +11,8 @@ import pytest
 import torch
 from fake_run import FakeBackend, FakeRun, sparse_session
 from paceline import script as api
+from paceline._adapters import saved_steps
+from paceline._interface import own_loop
 from paceline._adapters import accelerator
 from paceline._adapters.windows import MicroBatchLoop
 from paceline._base.backend import Assignment, Effect, Part
@@ -25,7 +27,7 @@ OWN_COUNT = Effect.UNCHECKED, "own_count"
 WHOLE = Effect.MULTIPLE, "sliced_loss"
 
 
-class Process(threading.local, api._Script):
+class Process(own_loop.Script, threading.local):
     session = None
 
 
@@ -198,7 +200,7 @@ def test_a_loop_without_a_loader_steps_after_its_backward_passes():
 def test_steps_alone_forgets_an_earlier_training_under_accelerate(monkeypatch):
     model = nn.Linear(1, 1)
     earlier, later = torch.optim.Adam(model.parameters()), torch.optim.SGD(model.parameters())
-    monkeypatch.setattr(api.saved_steps, "prepared_alone", lambda: ([earlier], []))
+    monkeypatch.setattr(saved_steps, "prepared_alone", lambda: ([earlier], []))
     model(torch.ones(1)).backward()
     for _ in range(3):
         earlier.step()

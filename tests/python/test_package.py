@@ -64,7 +64,12 @@ def test_adapters_write_no_field_of_the_session():
         "components",
     }
     writes = []
-    for path in [package / "script.py", package / "lightning.py", *package.glob("_adapters/*.py")]:
+    for path in [
+        package / "script.py",
+        package / "lightning.py",
+        *package.glob("_adapters/*.py"),
+        *package.glob("_interface/*.py"),
+    ]:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, (ast.Attribute, ast.Subscript)) and not isinstance(node.ctx, ast.Load):
                 if parts & {name.strip("_()") for name in ast.unparse(node.value).split(".")}:

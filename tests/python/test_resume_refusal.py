@@ -6,8 +6,10 @@ import dataclasses
 import pytest
 import torch
 from paceline import script
+from paceline._adapters import hub
 from paceline._base import advice, environment, process
 from paceline._base.environment import Settings
+from paceline._interface.arguments import Arguments
 from paceline._step import resume
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
@@ -24,7 +26,7 @@ def begin(monkeypatch):
             monkeypatch.setattr(environment, "settings", session.settings)
             monkeypatch.setattr(advice, "caller", "script")
             monkeypatch.setattr(script, "current", lambda: session)
-            monkeypatch.setattr(script.hub, "note_saves", lambda: None)
+            monkeypatch.setattr(hub, "note_saves", lambda: None)
             model = torch.nn.Linear(2, 1)
             return model, torch.optim.SGD(model.parameters()), torch.utils.data.DataLoader(torch.ones(4, 2))
 
@@ -37,7 +39,10 @@ def begin(monkeypatch):
     [
         (lambda objects: script.prepare(*objects), "give paceline.prepare() depends"),
         (lambda objects: script.Optimizer(objects[1], objects[0]), "give paceline.Optimizer() depends"),
-        (lambda objects: script.begin_own_loop("Accelerate", objects), "=False) after accelerator.prepare()"),
+        (
+            lambda objects: script._script.begin_training(script.current(), "Accelerate", Arguments.sort(objects)),
+            "=False) after accelerator.prepare()",
+        ),
     ],
 )
 def test_each_kind_of_loop_is_refused_with_advice_that_fits_it(begin, policy, call, declaration):

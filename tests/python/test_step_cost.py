@@ -23,7 +23,7 @@ def calls_of_a_step(layers):
 
     def count(frame, event, _):
         if event == "call" and frame.f_code.co_filename.startswith(package):
-            calls[os.path.basename(frame.f_code.co_filename)] += 1
+            calls["tell" if frame.f_code.co_name == "tell" else os.path.basename(frame.f_code.co_filename)] += 1
 
     def script(session):
         torch.manual_seed(0)

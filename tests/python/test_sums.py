@@ -48,12 +48,12 @@ def script(
                 scaler.step(optimizer)
                 scaler.update()
                 optimizer.zero_grad()
-        losses.append(session.loss_report.mean() if session else own)
+        losses.append(session.watchers.loss_report.mean() if session else own)
         if follows:
             plateau.step({"own": own, "run": losses[-1] or own, "weights": model.weight.detach().norm()}[follows])
     if session:
-        session.loss_report.end_training()
-        session.scheduler_watch.end_training()
+        session.watchers.loss_report.end_training()
+        session.watchers.schedulers.end_training()
     return losses
 
 
@@ -105,7 +105,7 @@ def test_the_loss_of_an_interrupted_epoch_names_its_steps(caplog):
                 optimizer.step()
                 if session.window.step == 6:
                     break
-        session.loss_report.end_training()
+        session.watchers.loss_report.end_training()
 
     FakeRun(lambda _: [3, 5]).train(interrupted, 2)
     assert list(printed(caplog)) == [1] and "training loss of steps 1 to 2 of epoch 2: " in caplog.text

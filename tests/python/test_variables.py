@@ -101,6 +101,25 @@ def test_a_joiner_gets_what_only_the_main_script_has_changed():
     assert len(main["history"]) == 4 and joiner["history"] == main["history"][:2] and joiner["step"] == STEPS
 
 
+def test_a_count_from_before_the_update_does_not_end_the_loop_in_a_failed_step():
+    def script(session):
+        vars(api._script).update(session=session, loop=None)
+        torch.manual_seed(0)
+        model = torch.nn.Linear(4, 1)
+        optimizer = torch.optim.SGD(model.parameters(), 0.05)
+        *_, batches = paceline.prepare(model, optimizer, iter(torch.randn(STEPS, 8, 4)))
+        state = paceline.state(step=0)
+        while state.step < 4:
+            batch = next(batches)
+            state.step += 1
+            optimizer.zero_grad()
+            model(batch).square().mean().backward()
+            optimizer.step()
+        return model.state_dict()
+
+    torch.testing.assert_close(FakeRun(lambda _: [5, 3], aborts={3: 0}).train(script, 2), [script(None)] * 2)
+
+
 def test_a_count_that_follows_a_range_is_named():
     run = FakeRun(lambda _: [5, 3], aborts={4: 0})
     run.train(Script("range"), 2)

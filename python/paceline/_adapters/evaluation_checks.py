@@ -213,6 +213,4 @@ def _layout(tensor: torch.Tensor) -> object:
 
 
 def output_bytes(outputs: object) -> int:
-    if isinstance(outputs, (dict, list, tuple)):
-        return sum(map(output_bytes, outputs.values() if isinstance(outputs, dict) else outputs))
-    return outputs.nbytes if isinstance(outputs, torch.Tensor) else 0
+    return sum(tensor.nbytes for tensor in tensors_in(outputs))

@@ -17,7 +17,7 @@ from paceline._adapters.decisions import Decisions
 from paceline._base import advice, watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.process import logger
-from paceline._data.division import Iteration
+from paceline._data.division import Iteration, with_one_exchange
 from paceline._data.generators import offset_seeds
 from paceline._data.order import Order
 from paceline._step.session import Session
@@ -307,10 +307,8 @@ class Feeder:
 
 def _own_work(window: Window, batches: list[object]) -> Work:
     """Returns a window of whole batches from this worker's own data. Only the last one exchanges the gradient."""
-    iterations = [
-        Iteration(None, window.weight, exchanges=number == len(batches), updates=window.iterations[-1].updates)
-        for number in range(1, len(batches) + 1)
-    ]
+    whole = Iteration(None, window.weight, updates=window.iterations[-1].updates)
+    iterations = with_one_exchange([whole] * len(batches))
     return Work(window, iterations, batches, len(batches), [1.0] * len(batches))
 
 

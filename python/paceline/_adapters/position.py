@@ -32,7 +32,7 @@ class LoaderPosition:
         self.has_ended = False  # Whether the script's last loop has run to its end.
         loaders: list[Any] = [inner, given] if isinstance(given, DataLoader) and given is not inner else [inner]
         for loader in loaders if hasattr(self._loader, "state_dict") else ():
-            method = functools.partialmethod(_state_dict, self, loader.state_dict)
+            method = functools.partialmethod(lambda _, original: self.state_dict(original), loader.state_dict)
             session.cleanup.callback(_patches.LOADER.override(loader, "state_dict", method))
 
     def is_used_up(self) -> bool:
@@ -102,7 +102,3 @@ class LoaderPosition:
     @property
     def _name(self) -> str:
         return type(self._loader).__name__
-
-
-def _state_dict(_: object, position: LoaderPosition, original: Callable[[], object]) -> object:
-    return position.state_dict(original)

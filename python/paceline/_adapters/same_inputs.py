@@ -58,11 +58,11 @@ class SameInputsWatch:
             self._hooks.close()
         if len(self._rows) < _BATCHES or len(set(self._rows)) < _MIN_DISTINCT:
             return
-        backend, checksum = self._session.backend, mix_seed(*self._rows)
+        notes, checksum = self._session.notes, mix_seed(*self._rows)
         if self._session.settings.is_main_now:
             if self._steps.bit_count() == 1 or (self._steps < _FIRST_STEPS and self._steps % _BATCHES == 0):
-                backend.share_inputs(checksum)
-        elif backend.main_inputs() == checksum:
+                notes.send("inputs", checksum)
+        elif notes.take("inputs") == checksum:
             raise InvalidArgument(
                 "this worker has drawn the same samples as the main one, so some train twice and others never",
                 "leave paceline.batch_size() out, yield whole batches from a generator, and write "

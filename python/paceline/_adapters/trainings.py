@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-import traceback
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import ClassVar, TypeVar
@@ -12,6 +10,7 @@ import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
+from paceline._agreement.loop_code import script_frames
 from paceline._state.tensors import parameters_of
 from paceline._state.values import has_values, sample_of
 from paceline._step import resume
@@ -102,7 +101,7 @@ class Trainings:
     ) -> Iterator[object]:
         if self._has_script_prepared():
             self._waiting, self._objects = [], []
-        place = _place_in_script()
+        place: list[object] = [(frame.f_code, frame.f_lineno) for frame in script_frames()]
         # As in zip(a, b). The workers share only one of these loaders.
         is_zipped = self._last_start == (place, current().position)
         if is_zipped and place == self._place:
@@ -191,15 +190,6 @@ def _sample_weights(model: torch.nn.Module) -> list[list[float]]:
 
 def _of_kind(kind: type[T], objects: Iterable[object]) -> list[T]:
     return [obj for obj in objects if isinstance(obj, kind)]
-
-
-def _place_in_script() -> list[object]:
-    frames = traceback.walk_stack(sys._getframe())
-    return [
-        (frame.f_code, line)
-        for frame, line in frames
-        if not frame.f_globals.get("__name__", "").startswith("paceline")
-    ]
 
 
 def _is_in_order(loader: DataLoader[object]) -> bool:

@@ -315,12 +315,6 @@ class _CommonBackend(Protocol):
     def send_sketch(self, sketch: Sketch) -> None:
         """Answers a task of an `Audit`."""
 
-    def share_inputs(self, checksum: int) -> None:
-        """Sends the other workers a checksum of what the main script has drawn without a loader. It may get lost."""
-
-    def main_inputs(self) -> int | None:
-        """Returns that checksum if it has arrived. It does not wait."""
-
     def share_notes(self, notes: dict[str, object]) -> None:
         """Sends the main script's `Notes` to the other workers, as a tree for `state.pack`."""
 

@@ -144,6 +144,11 @@ def follow_main_worker() -> None:
     _ask_is_main = _worker.is_main
 
 
+def in_run() -> bool:
+    """Says whether `paceline run` or `paceline join` has started this process."""
+    return settings is not None
+
+
 def has_joined() -> bool:
     return _ask_is_main is not None
 

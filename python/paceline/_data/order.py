@@ -6,6 +6,7 @@ import contextlib
 import copy
 import functools
 import itertools
+import operator
 import zlib
 from collections.abc import Callable, Iterator, Sized
 from typing import Any, NamedTuple
@@ -52,12 +53,6 @@ def has_endless_sampler(loader: DataLoader[object]) -> bool:
 def _draw_seed(generator: torch.Generator) -> None:
     """Draws what a DataLoader draws for each loop."""
     torch.empty((), dtype=torch.int64, device=generator.device).random_(generator=generator)
-
-
-def _are_equal(one: GeneratorState, other: GeneratorState) -> bool:
-    if isinstance(one, torch.Tensor) and isinstance(other, torch.Tensor):
-        return torch.equal(one, other)
-    return bool(one == other)
 
 
 class _Draw(NamedTuple):
@@ -391,11 +386,10 @@ class Order(Seeds):
         """
         self.batches(epoch)
         assert self._drawn
-        own = self._generators.states()
+        own, own_digest = self._generators.states(), self._generators.digest()
         self._generators.load(self._states)
         self.skip_seeds(self.foreign_seeds)
-        pairs = zip(own, self._generators.states())
-        are_level = [_are_equal(one, other) for one, other in pairs]
+        are_level = map(operator.eq, own_digest, self._generators.digest())
         self._generators.load(
             [new if is_level else old for old, new, is_level in zip(own, self._drawn.states, are_level)]
         )

@@ -58,20 +58,13 @@ class Source:
         return issubclass(self.order, RowStream)
 
 
-def among(objects: Iterable[object]) -> list[Any]:
-    """Returns the objects that give batches."""
-    return list(filter(_gives_batches, objects))
-
-
-def with_stand_in(objects: tuple[object, ...]) -> tuple[object, ...]:
-    """Replaces the first source of batches, unless the run can take over the loop of that object itself."""
-    for first in among(objects)[:1]:
-        if isinstance(first, BatchIterator) and first.count:
-            raise InvalidArgument("this iterator has served an earlier training", "make a new one for each training")
-        if isinstance(first, Iterable) and not isinstance(first, (Batches, BatchIterator)) and not _has_loader(first):
-            stand_in = BatchIterator(first) if isinstance(first, Iterator) else Batches(first)
-            return tuple(stand_in if one is first else one for one in objects)
-    return objects
+def with_stand_in(given: Any) -> Any:
+    """Returns a stand-in for a source of batches, unless the run can take over the loop of that object itself."""
+    if isinstance(given, BatchIterator) and given.count:
+        raise InvalidArgument("this iterator has served an earlier training", "make a new one for each training")
+    if not isinstance(given, Iterable) or isinstance(given, (Batches, BatchIterator)) or _has_loader(given):
+        return given
+    return BatchIterator(given) if isinstance(given, Iterator) else Batches(given)
 
 
 def looped_over(given: Any) -> Any:
@@ -130,7 +123,7 @@ def _has_loader(given: object) -> bool:
     return isinstance(given, DataLoader) or (inner is not None and (is_stream(inner) or is_prefetcher(given)))
 
 
-def _gives_batches(given: object) -> bool:
+def gives_batches(given: object) -> bool:
     if isinstance(given, (DataLoader, Batches, BatchIterator)) or loader_inside(given) is not None:
         return True
     if isinstance(given, (str, bytes, Mapping)) or _is_component(given):

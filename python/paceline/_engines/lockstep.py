@@ -75,7 +75,6 @@ class LockstepBackend:
     def _adopt_phase(self, enrollment: Enrollment, replica: Replica) -> None:
         self._global_batch, self._replica = enrollment.global_batch, replica
         self._uses_vector = False
-        self._is_scaled = _is_scaled(replica)
         self._exchange = WorkerExchange(self._worker, replica.model)
         # Sixteen bits lose nothing only while all workers have such weights. A script may convert its model later.
         self._narrow_weights = [*replica.model.parameters[:1], *replica.model.parameters[-1:]]
@@ -240,7 +239,7 @@ class LockstepBackend:
         elif not self._collective:
             try:
                 self._collective = CollectiveExchange(
-                    self._exchange, self._group, self._replica.model, self._is_scaled
+                    self._exchange, self._group, self._replica.model, bool(self._replica.scalers)
                 )
             except RuntimeError as error:  # The device has no room for the scratch copy.
                 self._group.fail(error)
@@ -272,12 +271,6 @@ class LockstepBackend:
             with contextlib.suppress(Exception):  # Bytes from a peer can make the parsers raise anything.
                 messages.append(state.load(state.unpack(packed)))
         return messages
-
-    def share_inputs(self, checksum: int) -> None:
-        self.send_evaluation(checksum)  # A script without a loader shares no evaluations.
-
-    def main_inputs(self) -> int | None:
-        return next((message for message in self.take_evaluations() if isinstance(message, int)), None)
 
     def share_decisions(self) -> None:
         self._worker.share_decisions(self._pack(vars(self._replica.decisions)))
@@ -345,7 +338,3 @@ def _describe(settings: Settings, enrollment: Enrollment, replica: Replica) -> s
 def _bfloat16_share(model: FlatModel) -> float:
     types = model.gradient_types(is_scaled=False)
     return types.count(torch.bfloat16) / max(len(types), 1)
-
-
-def _is_scaled(replica: Replica) -> bool:
-    return any(scaler.is_enabled() for scaler in replica.scalers)

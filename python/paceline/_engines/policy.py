@@ -328,13 +328,6 @@ class PolicyBackend:
     def state_facts(self, profile: dict[str, Any]) -> None:
         self._worker.state_facts(json.dumps({"profile": profile}))
 
-    def share_inputs(self, checksum: int) -> None:
-        self._worker.share_result(checksum, None, False)  # Only a script with a loader announces real results.
-
-    def main_inputs(self) -> int | None:
-        result = self.result.latest()
-        return result.step if result else None
-
     def check_gradients(self) -> None:
         self._push.check_between_passes()
 

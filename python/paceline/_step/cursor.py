@@ -118,11 +118,6 @@ class Cursor:
         return self._limit.is_reached and self.progress.step <= self._data_end()
 
     @property
-    def last_step(self) -> int:
-        """First step after the training, or 0 if it has no limit."""
-        return self._limit.step
-
-    @property
     def is_in_untrained_epoch(self) -> bool:
         """Whether `--max-steps` has left out a part of the script's epoch, or all of it."""
         return self.is_at_max_steps and (self.epoch > self.progress.epoch or self.progress.step < self._data_end())

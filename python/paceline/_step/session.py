@@ -45,7 +45,7 @@ from paceline._data import sources
 from paceline._data.division import Iteration
 from paceline._data.iterables import RowStream
 from paceline._data.stream import Batch
-from paceline._patches import files, replay
+from paceline._patches import files
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.schedules import Scheduler
@@ -54,19 +54,16 @@ from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.membership import Connect, Membership, connect
 from paceline._step.phase import OpenPhase
-from paceline._step.resume import ReplayWatch
 from paceline._step.setup import Setup
 from paceline._step.skips import report_disagreement
 from paceline._step.step import Step
-from paceline._step.succession import Succession
 from paceline._step.update_guard import UpdateGuard
 from paceline._step.variables import VariableKeeper
 from paceline._step.watchers import diagnostics
-from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
-from paceline._step.watchers.sums import LossReport, SchedulerWatch
-from paceline._step.watchers.watcher import Listeners, Watcher
+from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind, Window
+from paceline._step.wiring import Watchers
 from paceline._worker import TelemetrySender
 from paceline.errors import InvalidArgument
 
@@ -75,28 +72,20 @@ class Session:
     """Leads a script through a run, with a frozen `setup`, a `cursor` over epochs and data, and the open `step`.
 
     Its `Membership` joins the run at the first `next_window`. Its `UpdateGuard` wraps `optimizer.step` and
-    `scheduler.step`, and its `phase` hooks into the backward pass and has the watchers. So the adapter makes these
-    calls as it would alone. The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
-    These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
+    `scheduler.step`, its `phase` hooks into the backward pass, and its `watchers` observe the loop. So the adapter
+    makes these calls as it would alone. The run reads and writes the script's state only inside `next_window` and
+    `leave_epoch`. These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
     An adapter may read the fields of the session and its parts, but changes them only through methods.
     """
-
-    counters: CounterWatch  # It exists once the session has joined.
 
     def __init__(self, settings: Settings, connect: Connect = connect) -> None:
         self.settings = settings
         self.setup = Setup(settings)
         self.recorder = telemetry.Recorder(self)
-        self.loss_report = LossReport(self)
-        self.scheduler_watch = SchedulerWatch(self, self.loss_report)
         self.notes = Notes(lambda: self.backend)
         self.variables = VariableKeeper(self)
-        self.process_watchers: list[Watcher] = []  # They change the whole process, so only its own session has some.
-        self.succession: Succession | None = None  # The same holds for this one.
+        self.watchers = Watchers(self, self.variables)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
-        self._listeners = Listeners(
-            lambda: [self.loss_report, self.scheduler_watch, self.variables, *self.process_watchers]
-        )
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
         # Models of this script's finished trainings.
@@ -108,6 +97,7 @@ class Session:
         self.step: Step | None = None
         self.components = Components()
         self.phase: OpenPhase | None = None  # None until the training has joined the run.
+        self.watchers.attach(())
         self._update_guard.on_update = None
         self._paused: Step | None = None  # Step that waits for its repeat, or until a dummy window has ended.
         self.has_committed = True  # Whether the last window has moved the replica.
@@ -129,8 +119,7 @@ class Session:
         if not self.has_joined:
             return
         self.leave_epoch()
-        for watcher in self._watchers:
-            watcher.end_training()
+        self.watchers.tell(Watcher.end_training)
         self._join().close()
         for schedule in self.replica.schedules:
             schedule.release()
@@ -327,22 +316,14 @@ class Session:
         setup = self.setup.with_max_steps().with_first_batch(self.progress.epoch)
         self.setup = self._membership.describe(setup, self.components, self.progress.epoch)
         self._update_guard.guard_optimizers()
-        replica = self._make_replica()
+        replica = assembly.make_replica(self.setup, self.components, self.progress, self._update_guard, self.variables)
+        self.setup = self.setup.with_model(replica.model, replica.optimizers)
         backend = self._membership.join(self.setup, replica)
         for scaler in replica.scalers:
             self._update_guard.guard_scaler(scaler)
-        earlier = self.counters if self.setup.phase.training else None
-        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, earlier)
-        if self.succession:
-            self.cursor.must_wait = self.succession.must_wait
-        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters, self.notes)
+        self.phase = self.watchers.begin_training(backend, replica)
         self.variables.begin_loop()
         return self.phase
-
-    def _make_replica(self) -> Replica:
-        replica = assembly.make_replica(self.setup, self.components, self.progress, self._update_guard, self.variables)
-        self.setup = self.setup.with_model(replica.model, replica.optimizers)
-        return replica
 
     def _follow_new_parameters(self) -> None:
         """Begins a new phase if further parameters train, for example after the script has unfrozen a layer.
@@ -362,9 +343,7 @@ class Session:
             phase = phase._replace(epoch=phase.epoch + 1)
             self.cursor.forget_run_epoch()
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, self.components.optimizers)
-        self.phase = OpenPhase(
-            self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters, self.notes
-        )
+        self.phase = self.watchers.open_phase(self._membership.enroll(self.setup, replica), replica)
 
     def set_accumulation(self, first: list[Batch]) -> None:
         """The script has completed its first window under a policy. Each later step has as many batches as `first`."""
@@ -375,18 +354,15 @@ class Session:
         self._join().close()
         self.setup.order.regroup(first)
         self.setup = self.setup.with_accumulation(len(first))
-        self.counters = CounterWatch(self.setup, backend, replica, self.cursor, None)
-        if was_dummy:
-            self.counters.on_dry_run()
-        self.phase = OpenPhase(self.setup, backend, replica, self.cursor, self.counters, self.notes)
+        self.phase = self.watchers.begin_training(backend, replica)
+        self.watchers.counters.tracker.dry_runs += was_dummy  # The loop's body has run once in place of a step.
         self.cursor.awaited = awaited if isinstance(awaited, Assignment) else None  # The new phase audits anew.
 
     def _open(self, step: Step) -> Window:
         self.step = step
         self.cursor.enter_loop()
         step.begin_window()
-        for watcher in self._listening("begin_window"):
-            watcher.begin_window(step)
+        self.watchers.tell(Watcher.begin_window, step)
         saving.publish(*self.position)
         return step.window
 
@@ -397,8 +373,7 @@ class Session:
         """
         assert self.setup.reader is not None
         if self.step:
-            for watcher in self._listening("begin_read"):
-                watcher.begin_read(self.step, one)
+            self.watchers.tell(Watcher.begin_read, self.step, one)
         if self.step and self.step.window.kind in (Kind.AUDIT_PASS, Kind.DRY_AUDIT_PASS):
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(
@@ -419,13 +394,11 @@ class Session:
         assert self.step
         if self.step is not self._following:  # Otherwise the script has not run since the last iteration has ended.
             self.step.complete_backward()
-            for watcher in self._listening("end_iteration"):
-                watcher.end_iteration(self.step)
+            self.watchers.tell(Watcher.end_iteration, self.step)
         self._following = None
         self.recorder.begin_iteration(self.step, one)
         self.step.begin_iteration(one)
-        for watcher in self._listening("begin_iteration"):
-            watcher.begin_iteration(self.step, one)
+        self.watchers.tell(Watcher.begin_iteration, self.step, one)
         return self.step
 
     def weigh(self, weight: float | torch.Tensor) -> None:
@@ -443,7 +416,7 @@ class Session:
         """
         if self.has_joined:
             self.follow_windows()
-            self.counters.on_should_step()
+            self.watchers.counters.dependencies.on_should_step()
         if self.step and (self.setup.order or self.has_trained):
             return self.step.should_step()
         return self.has_committed
@@ -466,13 +439,10 @@ class Session:
         if step := self.step:
             step.complete_backward()
             self.step = None
-            for watcher in self._listening("end_iteration"):
-                watcher.end_iteration(step)
-            for watcher in self._listening("end_window"):
-                watcher.end_window(step)
+            self.watchers.tell(Watcher.end_iteration, step)
+            self.watchers.tell(Watcher.end_window, step)
             step.end_window(self.recorder.end_window)
-            for watcher in self._listening("after_window"):
-                watcher.after_window(step)
+            self.watchers.tell(Watcher.after_window, step)
             self.has_committed = step.may_commit
             if step.needs_whole_repeat:
                 self._paused = self._join().new_step(self.cursor.whole_repeat(step.window))
@@ -538,9 +508,8 @@ class Session:
         return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=kind)))
 
     def _pause(self, step: Step) -> None:
-        for watcher in self._watchers:
-            watcher.end_iteration(step)
-            watcher.pause_window(step)
+        self.watchers.tell(Watcher.end_iteration, step)
+        self.watchers.tell(Watcher.pause_window, step)
         step.pause()
         self._paused, self.step = step, None
 
@@ -555,8 +524,7 @@ class Session:
         if or_dummy and not self.cursor.has_had_window:
             return self.dummy_window()
         self.cursor.end_loop()
-        for watcher in self._watchers:
-            watcher.end_loop()
+        self.watchers.tell(Watcher.end_loop)
         self.recorder.flush()
         saving.publish(*self.position)
         return None
@@ -566,8 +534,7 @@ class Session:
 
         Afterwards the model has the steps of all workers.
         """
-        for watcher in self._watchers:
-            watcher.leave_loop()
+        self.watchers.tell(Watcher.leave_loop)
         if self._paused:
             self.next_window()
         step = self.step
@@ -581,8 +548,7 @@ class Session:
         self.end_window()
         self._paused = None  # `Backend.flush` withdraws the step.
         if step:
-            for watcher in self._watchers:
-                watcher.break_loop(step)
+            self.watchers.tell(Watcher.break_loop, step)
         self.cursor.leave_epoch()
 
     def finish(self, error: BaseException | None = None) -> None:
@@ -591,16 +557,14 @@ class Session:
         if not self.has_joined:
             return self._membership.leave(has_failed=error is not None)
         saving.publish(saving.AFTER_LOOP, saving.AFTER_LOOP)
-        for watcher in self._watchers:
-            watcher.close()
+        self.watchers.tell(Watcher.close)
         self.recorder.finish()
         step, left = self.step, self.step if self.cursor.is_in_epoch else None
         self.cursor.stop()
         if error is None:
             if step and step.has_updated:  # The script calls next() on its loader by itself.
                 self.end_window()
-            for watcher in self._watchers:
-                watcher.end_training(left)
+            self.watchers.tell(Watcher.end_training, left)
             self.cursor.end_training()
         self.step = None
         self.gradients.abandon_backward()
@@ -687,18 +651,6 @@ class Session:
     def losses(self) -> LossWeigher:
         return self._join().losses
 
-    def _listening(self, event: str) -> list[Watcher]:
-        """Returns those of `_watchers` that need this event of each step."""
-        return self.phase.listeners[event] + self._listeners[event] if self.phase else []
-
-    @property
-    def _watchers(self) -> list[Watcher]:
-        return (
-            [*self.phase.watchers, self.loss_report, self.scheduler_watch, self.variables, *self.process_watchers]
-            if self.phase
-            else []
-        )
-
 
 @functools.cache
 def current() -> Session:
@@ -719,12 +671,8 @@ def current() -> Session:
         return backend
 
     session = Session(environment.settings, connect_process)
-    replay_files = replay.HeldFiles(environment.settings, shared_files())
-    session.succession = Succession(environment.settings, lambda: session.cursor, lambda: session.counters.tracker)
-    replay_watch = ReplayWatch(lambda: session.cursor, replay_files, lambda: session.setup.has_own_loop)
+    session.watchers.watch_process(shared_files())
     refusals.advisers.append(lambda error: diagnostics.advice_for(session.setup, session.step or session._left, error))
-    shared_files().old.on_append = replay_watch.note_append
-    session.process_watchers += [session.succession, replay_watch]
     return session
 
 

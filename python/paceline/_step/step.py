@@ -123,11 +123,6 @@ class Step:
         return self._gradients.backward_passes
 
     @property
-    def joins_backward(self) -> bool:
-        """Whether the next backward pass shares its exchange, and so its weight, with the last one."""
-        return self._gradients.is_open
-
-    @property
     def needs_earlier_gradients(self) -> bool:
         """Whether an abort would drop gradients that the script has kept."""
         return self.window.start is Start.REPEATABLE and self._gradients.adds_to_earlier_step

@@ -11,21 +11,18 @@ from collections.abc import Callable
 from paceline import _worker
 from paceline._base import environment
 from paceline._base.backend import Assignment
-from paceline._base.environment import Settings
 from paceline._base.loop_kind import LoopKind
-from paceline._step.cursor import Cursor
 from paceline._step.step import Step
+from paceline._step.telemetry import SessionState
 from paceline._step.watchers.mismatches import MismatchTracker
 from paceline._step.watchers.watcher import Watcher
 
 
 class Succession(Watcher):
-    """`cursor` and `tracker` return those of the present training."""
+    """`tracker` returns that of the present training."""
 
-    def __init__(
-        self, settings: Settings, cursor: Callable[[], Cursor], tracker: Callable[[], MismatchTracker]
-    ) -> None:
-        self._settings, self._cursor, self._tracker = settings, cursor, tracker
+    def __init__(self, session: SessionState, tracker: Callable[[], MismatchTracker]) -> None:
+        settings, self._session, self._tracker = session.setup.settings, session, tracker
         # Whether the script has begun to work as the main one. From then on, the verdict names each mismatch.
         self._leads = settings.is_main_now and not settings.starts_late
         self._is_first_main = self._leads
@@ -33,7 +30,7 @@ class Succession(Watcher):
 
     def must_wait(self, assignment: Assignment) -> bool:
         """Says whether the script must not train this assignment yet."""
-        step = self._cursor().progress.run_start + assignment.step
+        step = self._session.cursor.progress.run_start + assignment.step
         expected = self._tracker().expected_step
         if step > expected and not self._is_first_main:  # A lost host may have returned with more steps.
             self._leads = False
@@ -51,7 +48,7 @@ class Succession(Watcher):
             self._tell(True)
 
     def end_loop(self) -> None:
-        cursor = self._cursor()
+        cursor = self._session.cursor
         self._check(not cursor.is_behind and cursor.progress.step == self._tracker().expected_step)
 
     def _check(self, is_in_step: bool) -> None:
@@ -60,10 +57,10 @@ class Succession(Watcher):
             self._tell(False)
 
     def _tell(self, is_right: bool) -> None:
-        setup = self._cursor().setup
+        setup = self._session.cursor.setup
         if not setup.has_own_loop or setup.loop_kind is not LoopKind.COUNTING:
             return
         self._is_right = is_right
         if not is_right:
             environment.decline_main_role()
-        _worker.report_count(self._settings.to_agent, is_right)
+        _worker.report_count(setup.settings.to_agent, is_right)

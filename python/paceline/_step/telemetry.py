@@ -20,12 +20,14 @@ import torch
 
 from paceline._base import transfers
 from paceline._base.arguments import MAX_COUNT
-from paceline._base.backend import ENDLESS
+from paceline._base.backend import ENDLESS, Backend
+from paceline._base.notes import Notes
 from paceline._data.division import Iteration
 from paceline._state.components import Components
-from paceline._state.replica import Progress
+from paceline._state.replica import Progress, Replica
 from paceline._state.schedule_end import training_length
 from paceline._step.cursor import Cursor
+from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._worker import TelemetrySender
@@ -94,12 +96,26 @@ class _Weight:
 
 
 class SessionState(Protocol):
-    """The fields of a `Session` that the recorder reads."""
+    """The fields of a `Session` that its parts read."""
 
     setup: Setup
     cursor: Cursor
     components: Components
+    notes: Notes
+    recorder: Recorder
     step: Step | None
+
+    @property
+    def has_joined(self) -> bool: ...
+
+    @property
+    def backend(self) -> Backend: ...
+
+    @property
+    def replica(self) -> Replica: ...
+
+    @property
+    def gradients(self) -> GradientAverager: ...
 
     @property
     def progress(self) -> Progress: ...

@@ -26,15 +26,14 @@ from paceline._step.phase import OpenPhase
 from paceline._step.telemetry import SessionState
 from paceline._step.updates import needs_closure
 from paceline._step.watchers.backward_writes import refuse_update_in_backward
-from paceline._step.watchers.counters import CounterWatch
-from paceline._step.watchers.sums import SchedulerWatch
+from paceline._step.watchers.watcher import Watcher
+from paceline._step.wiring import Watchers
 from paceline.errors import InvalidArgument
 
 
 class _Session(SessionState, Protocol):
     phase: OpenPhase | None
-    counters: CounterWatch
-    scheduler_watch: SchedulerWatch
+    watchers: Watchers
     has_committed: bool
 
 
@@ -63,8 +62,8 @@ class UpdateGuard:
         session = self._session
 
         def before_step(arguments: list[object]) -> None:
-            session.scheduler_watch.on_step(scheduler, arguments)
-            session.counters.on_scheduler()
+            session.watchers.schedulers.on_step(scheduler, arguments)
+            session.watchers.counters.dependencies.on_scheduler(session.step)
 
         return Schedule(scheduler, self._suppresses_schedulers, lambda: bool(session.step), before_step)
 
@@ -170,23 +169,20 @@ class UpdateGuard:
         return step is None or step.may_update(optimizer)
 
     def _announce_update(self) -> None:
-        phase, step = self._session.phase, self._session.step
-        if phase and step:
+        if step := self._session.step:
             step.complete_backward()
-            for watcher in phase.listeners["before_update"]:
-                watcher.before_update(step)
+            self._session.watchers.tell(Watcher.before_update, step)
 
     def _after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
-        phase, step = self._session.phase, self._session.step
+        step = self._session.step
         _compat_huggingface.mark_skipped(
             self._session.components.wrappers.get(optimizer), bool(step and step.is_call_dropped)
         )
         if step and step.is_call_dropped:
             return step.count_scaler_update()
-        if phase and step:
+        if step:
             step.count_update(was_allowed)
-            for watcher in phase.listeners["after_update"]:
-                watcher.after_update(step, optimizer)
+            self._session.watchers.tell(Watcher.after_update, step, optimizer)
         else:
             self._count_update_outside_loop(optimizer)
         if self.on_update:

@@ -10,20 +10,17 @@ import contextlib
 import functools
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import Any
 
 import torch
 
-from paceline._base.backend import Backend, Effect, traits_of
-from paceline._base.notes import Notes
+from paceline._base.backend import Effect, traits_of
 from paceline._data.division import Iteration
 from paceline._state import variables
-from paceline._state.replica import Replica
 from paceline._state.variable_copies import Copy, Place, Position, Values, copy_of, differing
 from paceline._state.variables import State
-from paceline._step.cursor import Cursor
-from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.telemetry import SessionState
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind, Window
 from paceline.errors import InvalidArgument
@@ -32,21 +29,6 @@ _MAX_CATCH_UP = 16  # steps
 _RECENT_COPIES = 4
 # Larger values are not sent in each step, so that packing them takes about 3% of the time.
 _FREE_BYTES, _SECONDS_PER_BYTE = 16 << 10, 3e-6
-
-
-class _Session(Protocol):
-    setup: Setup
-    cursor: Cursor
-    notes: Notes
-
-    @property
-    def has_joined(self) -> bool: ...
-
-    @property
-    def backend(self) -> Backend: ...
-
-    @property
-    def replica(self) -> Replica: ...
 
 
 class MainCopies:
@@ -76,7 +58,7 @@ class MainCopies:
 class VariableKeeper(Watcher):
     """Owns the objects of `paceline.state()`. It serves all trainings of the script."""
 
-    def __init__(self, session: _Session) -> None:
+    def __init__(self, session: SessionState) -> None:
         self._session = session
         self._states: list[State] = []
         self._copies = MainCopies()

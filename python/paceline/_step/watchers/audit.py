@@ -18,24 +18,21 @@ from torch.autograd.graph import Node
 
 from paceline import _compat, _patches
 from paceline._base import advice
-from paceline._base.backend import AuditResult, Backend, Effect, Sketch, SketchEntry
-from paceline._base.notes import Notes
+from paceline._base.backend import AuditResult, Effect, Sketch, SketchEntry
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, call_seeded
 from paceline._data.generators import Generators, mix_seed
 from paceline._data.reader import Reader, repeatable
 from paceline._state.replica import Replica
 from paceline._state.stash import WeightStash
-from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers import rounding
 from paceline._step.watchers.forward_writes import ForwardWrites
 from paceline._step.watchers.micro_batches import MicroBatches
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.sketch import sketch
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline._step.window import Kind
 
 _MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
@@ -129,7 +126,7 @@ class _AuditPass:
         ]
 
 
-class Auditor(Watcher):
+class Auditor(PhaseWatcher):
     """Answers a window's task: an audit pass with a `Sketch`, and a calibration with its time.
 
     An audit pass runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws
@@ -137,19 +134,9 @@ class Auditor(Watcher):
     which the audit began.
     """
 
-    def __init__(
-        self,
-        setup: Setup,
-        backend: Backend,
-        replica: Replica,
-        gradients: GradientAverager,
-        cursor: Cursor,
-        noise: NoiseWatch,
-        writes: ForwardWrites,
-        notes: Notes,
-    ) -> None:
-        self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
-        self._cursor, self._noise, self._writes = cursor, noise, writes
+    def __init__(self, parts: PhaseParts, noise: NoiseWatch, writes: ForwardWrites) -> None:
+        super().__init__(parts)
+        self._noise, self._writes = noise, writes
         self._audit = 0
         self._began: float | None = None  # `GradientAverager.work_time` at the start of the open task.
         self._stash: WeightStash | None = None
@@ -157,7 +144,7 @@ class Auditor(Watcher):
         self._pass: _AuditPass | None = None
         self._updated: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
         self._iteration = contextlib.ExitStack()
-        self._micro_batches = MicroBatches(setup, backend, notes)
+        self._micro_batches = MicroBatches(parts)
         self._changed_buffers: Sequence[str] = ()  # Those of the last pass, until a failed audit has named them.
 
     def close(self) -> None:
@@ -222,7 +209,7 @@ class Auditor(Watcher):
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._pass:
-            self._micro_batches.before_backward()
+            self._micro_batches.note_backward()
             self._pass.before_backward(roots)
 
     def before_update(self, step: Step) -> None:

@@ -6,19 +6,16 @@ the run.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import Callable
 
 from torch.optim.swa_utils import AveragedModel
 
 from paceline import _patches
-from paceline._base.backend import Backend, report_unchecked
-from paceline._state.averages import Averages
+from paceline._base.backend import report_unchecked
 from paceline._state.backlog import Backlog
-from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 
 
 class _Updates:
@@ -50,21 +47,19 @@ class _Updates:
             self.backlog.repeat, self._is_updated = functools.partial(update, *args, **kwargs), True
 
 
-class AverageUpdates(Watcher):
+class AverageUpdates(PhaseWatcher):
     """Lets each registered `AveragedModel` follow the run's steps, and names other averages."""
 
-    def __init__(self, setup: Setup, backend: Backend, averages: Averages) -> None:
-        self._setup, self._backend, self._averages = setup, backend, averages
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        averages = self._averages = parts.replica.averages
         self._step: Step | None = None
-        self._cleanup = contextlib.ExitStack()
         # Without a loader, a window ends inside optimizer.step(), so an update belongs to no window.
         self._followed = [
             _Updates(average, backlog, lambda: self._step)
             for average, backlog in zip(averages.registered, averages.backlogs)
-            if isinstance(average, AveragedModel) and setup.order
+            if isinstance(average, AveragedModel) and parts.setup.order
         ]
-        for updates in self._followed:
-            self._cleanup.callback(updates.release)
 
     def begin_window(self, step: Step) -> None:
         self._step = step
@@ -98,4 +93,5 @@ class AverageUpdates(Watcher):
         self.end_loop()
 
     def close(self) -> None:
-        self._cleanup.close()
+        for updates in reversed(self._followed):
+            updates.release()

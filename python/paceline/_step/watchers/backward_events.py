@@ -7,37 +7,28 @@ from collections.abc import Iterator
 
 from paceline._data.division import Iteration
 from paceline._patches import backward
-from paceline._step.gradients import GradientAverager
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.backward_writes import BackwardWrites
 from paceline._step.watchers.bfloat16 import BFloat16Watch
-from paceline._step.watchers.watcher import Listeners, Watcher
+from paceline._step.watchers.watcher import Listeners, PhaseParts, PhaseWatcher, Watcher
 
 
-class BackwardEvents(Watcher):
+class BackwardEvents(PhaseWatcher):
     """Gives the loss to `gradients`, and sends `before_backward` to the `listeners`."""
 
-    def __init__(
-        self,
-        setup: Setup,
-        gradients: GradientAverager,
-        writes: BackwardWrites,
-        bfloat16: BFloat16Watch,
-        listeners: Listeners,
-    ) -> None:
-        self._setup, self._gradients, self._writes, self._listeners = setup, gradients, writes, listeners
-        self._bfloat16, self._is_audited = bfloat16, False
+    def __init__(self, parts: PhaseParts, writes: BackwardWrites, listeners: Listeners) -> None:
+        super().__init__(parts)
+        self._writes, self._listeners = writes, listeners
+        self._bfloat16, self._is_audited = BFloat16Watch(parts.backend), False
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._is_audited = step.window.task is not None
         backward.observe(self._around)
 
-    def end_iteration(self, step: Step) -> None:
+    def end_iteration(self, step: Step | None = None) -> None:
         backward.observe(None)
 
-    def close(self) -> None:
-        backward.observe(None)
+    close = end_iteration
 
     @contextlib.contextmanager
     def _around(self, call: backward.Call) -> Iterator[None]:
@@ -46,7 +37,7 @@ class BackwardEvents(Watcher):
             self._gradients.announce_loss(call.loss)
         self._bfloat16.check(roots, self._is_audited)
         marks = self._writes.begin_backward()
-        for watcher in self._listeners["before_backward"] if setup.division.batch_size else ():
-            watcher.before_backward(roots)
+        if setup.division.batch_size:
+            self._listeners.tell(Watcher.before_backward, roots)
         yield
         self._writes.end_backward(marks)

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import functools
 
 from torch.optim import Optimizer
 
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect
-from paceline._state.replica import Replica
+from paceline._base.backend import Effect
 from paceline._state.tensors import parameters_of
-from paceline._step.cursor import Cursor
-from paceline._step.gradients import GradientAverager
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.sharing import Sharing
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline._step.window import Kind
 from paceline.errors import InvalidArgument
 
@@ -27,20 +22,12 @@ def _entry(batches: int, passes: int, steps: int) -> str:
     return f"the script has made {calls} for {batches} {'batch' if batches == 1 else 'batches'} of the run"
 
 
-class Books(Watcher):
+class Books(PhaseWatcher):
     """Serves both engines. After a passed audit, lockstep's `SkipTracker` lets the whole batch decide on a skip."""
 
-    def __init__(
-        self,
-        setup: Setup,
-        backend: Backend,
-        replica: Replica,
-        cursor: Cursor,
-        gradients: GradientAverager,
-        sharing: Sharing,
-    ) -> None:
-        self._setup, self._backend, self._replica, self._cursor = setup, backend, replica, cursor
-        self._gradients, self._sharing, self._report = gradients, sharing, functools.cache(backend.report)
+    def __init__(self, parts: PhaseParts, sharing: Sharing) -> None:
+        super().__init__(parts)
+        self._sharing = sharing
         self.windows = 0  # Windows after which the script has asked for a batch.
         self._has_trained = self._has_trained_in_loop = False
         self._untrained_parts = 0  # Windows of the open loop that have lacked samples, and were not trained.

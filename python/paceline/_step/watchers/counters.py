@@ -7,14 +7,13 @@ the result unchecked, unless the script has declared `depends_on_iteration_count
 - `mismatches.py` records each mismatch between the two numbers of iterations.
 - `dependencies.py` finds parts of the script that a mismatch does change, such as averaged weights.
 - `private_state.py` finds state that a mismatch may change, such as that of an optimizer's wrapper.
-- This file passes the events on to these three, and reports the diagnostics.
+- This file reports the diagnostics of these three.
 """
 
 from __future__ import annotations
 
 import functools
 
-import torch
 
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect, traits_of
@@ -59,76 +58,31 @@ class CounterWatch(Watcher):
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._report_count = functools.cache(functools.partial(backend.report, Effect.UNCHECKED, "own_count"))
         self._may_count = setup.may_count
-        earlier_tracker = earlier._tracker if earlier else None
-        self._tracker: MismatchTracker = MismatchTracker(setup, cursor, replica.progress.step, earlier_tracker)
-        self._dependencies = Dependencies(setup, replica, cursor)
-        self._private = PrivateState(setup, replica)
-        self._step: Step | None = None
+        earlier_tracker = earlier.tracker if earlier else None
+        self.tracker: MismatchTracker = MismatchTracker(setup, cursor, replica.progress.step, earlier_tracker)
+        self.dependencies = Dependencies(setup, replica, cursor)
+        self._private = PrivateState(setup, replica, self.dependencies)
+        self.parts: list[Watcher] = [self.dependencies, self._private]  # They need each event before this class.
         if setup.settings.exact and self._may_count:
             text = "the run waits for late workers, because it has --exact, and the loop may keep a count of its own"
             self._report(Effect.WAITS, "own_count", f"{text}. {_fix()}")
 
-    @property
-    def steps_made(self) -> int:
-        """Number of steps in which this script has taken part, in all its trainings."""
-        return self._tracker.steps_made
-
-    @property
-    def tracker(self) -> MismatchTracker:
-        return self._tracker
-
-    # ---- the script ----
-
-    def on_dry_run(self) -> None:
-        """The loop's body has run once in place of a step, before this watcher began."""
-        self._tracker.dry_runs += 1
-
-    def on_should_step(self) -> None:
-        self._dependencies.on_should_step()
-
-    def on_scheduler(self) -> None:
-        if self._step:
-            self._dependencies.on_scheduler(self._step)
-
-    # ---- the session ----
-
-    def begin_window(self, step: Step) -> None:
-        self._step = step
-        self._dependencies.begin_window()
-        self._private.begin_window(self._dependencies.weights)
-
-    def before_update(self, step: Step) -> None:
-        self._dependencies.before_update()
-        self._private.compare_weights()
-
-    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
-        self._dependencies.after_update(step)
-        self._private.after_update(step.window)
-
-    def end_iteration(self, step: Step) -> None:
-        self._dependencies.end_iteration(step)
-
     def end_window(self, step: Step) -> None:
         """The diagnostic must reach the run before the step does, because the run may end with it."""
         window = step.window
-        if not (window.trains and step.may_commit):  # Otherwise the commit samples the same weights.
-            self._private.compare_weights()
         if window.is_dry_run:
             if self._setup.has_own_loop:
-                self._tracker.count_dry_run(window)
+                self.tracker.count_dry_run(window)
             return
         if window.traits.assigned:
             self._note_position(window.step)
-        self._tracker.count_window(window)
+        self.tracker.count_window(window)
         # An audit uses the main worker's gradient as its reference, so that gradient counts too.
         if window.trains or (window.traits.measures and self._setup.settings.is_main_now):
             self._note_contribution()
 
     def after_window(self, step: Step) -> None:
-        self._step = None
-        self._private.compare_weights(self._replica.trained_sample())
-        self._tracker.count_outcome(step)
-        self._dependencies.after_window(step)
+        self.tracker.count_outcome(step)
         if step.window.traits.assigned:
             self._report_dependencies()
 
@@ -136,11 +90,10 @@ class CounterWatch(Watcher):
         """`left` is the step in which the script has left its loop early. That decision holds for all workers."""
         if left and left.window.counts:
             self._note_contribution()
-        if not self._tracker.dry_runs and not left:
+        if not self.tracker.dry_runs and not left:
             self._note_position(self._replica.progress.step)
-        self._step = None
-        self._dependencies.end_loop()
-        cause = self._tracker.first_of(Mismatch.SKIP, *Mismatch)
+        self.dependencies.end_loop()
+        cause = self.tracker.first_of(Mismatch.SKIP, *Mismatch)
         # The search is slow, and under a policy nobody gets its diagnostics.
         if cause and not self._setup.settings.policy:
             self._check_private_state(cause)
@@ -157,32 +110,30 @@ class CounterWatch(Watcher):
 
     def end_training(self, left: Step | None = None) -> None:
         self.end_loop(left)
-        if self._tracker.seen:
+        if self.tracker.seen:
             self._report_dependencies()
-
-    # ---- private ----
 
     def _note_contribution(self) -> None:
         if self._may_count and self._setup.settings.rank and self._setup.settings.is_main_now:
             self._report_count(f"the main worker was lost, and its successor's counter may differ. {_fix()}")
-        mismatch = self._tracker.first
+        mismatch = self.tracker.first
         if not (mismatch and self._may_count):
             return
         settings = self._setup.settings
         may_miss_steps = settings.policy and not traits_of(settings.policy).applies_whole_supersteps
         if may_miss_steps and not settings.is_main_now:  # It gets the main script's rates.
             return
-        self._report_count(f"{self._tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}")
+        self._report_count(f"{self.tracker.text(mismatch)}, which shifts any count that the loop keeps. {_fix()}")
 
     def _note_position(self, step: int) -> None:
-        was_idle = self._tracker.move_to(step)
+        was_idle = self.tracker.move_to(step)
         if (was_idle or self._setup.settings.policy) and self._setup.settings.is_main_now:
             self._note_contribution()  # Its count decides what the script saves, and when it stops.
 
     def _check_private_state(self, cause: Mismatch) -> None:
         for kind, text in self._private.diagnostics(cause):
-            self._report(Effect.UNCHECKED, kind, f"{self._tracker.text(cause)}, and {text}")
+            self._report(Effect.UNCHECKED, kind, f"{self.tracker.text(cause)}, and {text}")
 
     def _report_dependencies(self) -> None:
-        for diagnostic in self._dependencies.diagnostics(self._tracker):
+        for diagnostic in self.dependencies.diagnostics(self.tracker):
             self._report(*diagnostic)

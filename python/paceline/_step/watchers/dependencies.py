@@ -15,6 +15,7 @@ from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.mismatches import Mismatch, MismatchTracker
+from paceline._step.watchers.watcher import Watcher
 
 
 class Dependency(NamedTuple):
@@ -54,8 +55,8 @@ class _Asked(enum.Enum):
     IN_THIS_ITERATION = enum.auto()
 
 
-class Dependencies:
-    """Collects each `Dependency` that the script shows. `CounterWatch` passes the events on."""
+class Dependencies(Watcher):
+    """Collects each `Dependency` that the script shows."""
 
     def __init__(self, setup: Setup, replica: Replica, cursor: Cursor) -> None:
         self.weights: list[torch.Tensor] = []  # Some weights at the start of the window.
@@ -68,7 +69,7 @@ class Dependencies:
         self._settings: list[SupportsFloat] = []  # The optimizers' settings before the last update.
         self._aborted: tuple[int, list[float]] | None = None  # The last aborted step, and the settings of its update.
 
-    def begin_window(self) -> None:
+    def begin_window(self, step: Step) -> None:
         if self.weights is not self._replica.trained_sample():
             self.weights = self._replica.model.sample(2)
         self._replica.averages.have_moved()  # An update between two windows belongs to a whole step or to an epoch.
@@ -76,11 +77,11 @@ class Dependencies:
     def on_should_step(self) -> None:
         self._asked = _Asked.IN_THIS_ITERATION
 
-    def on_scheduler(self, step: Step) -> None:
-        if not step.ends_window:
+    def on_scheduler(self, step: Step | None) -> None:
+        if step and not step.ends_window:
             self._found.add(_SCHEDULER)
 
-    def before_update(self) -> None:
+    def before_update(self, step: Step) -> None:
         values: list[object] = []
         rates: list[SupportsFloat] = []
         for optimizer in self._replica.optimizers:
@@ -91,7 +92,7 @@ class Dependencies:
         self._settings = [value for value in values if isinstance(value, (int, float))]
         self._settings += rates
 
-    def after_update(self, step: Step) -> None:
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """Two attempts at a step must have the same settings.
 
         Some optimizers keep their state among their settings.

@@ -13,24 +13,22 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
 from paceline._base import device_errors
-from paceline._base.backend import Backend, Effect, Part, report_unchecked
+from paceline._base.backend import Effect, Part, report_unchecked
 from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.order import Order
-from paceline._state.replica import Replica
-from paceline._state.tensors import FlatModel
 from paceline._step.memory import report_out_of_memory
 from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline.errors import Error
 
 
-class UnknownParameterWatch(Watcher):
+class UnknownParameterWatch(PhaseWatcher):
     """Notices a script that trains parameters outside the replica. An audit sees no gradient of theirs."""
 
-    def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
-        self._setup, self._model, self._report = setup, model, functools.cache(backend.report)
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
         self._thread: threading.Thread | None = None  # The script's thread, while it trains a share.
         self._windows = 0  # Windows with a share.
         self._norms: dict[torch.Tensor, torch.Tensor] = {}  # Unknown parameters in this window's graphs.
@@ -86,21 +84,21 @@ class UnknownParameterWatch(Watcher):
         )
 
 
-class CopyWatch(Watcher):
+class CopyWatch(PhaseWatcher):
     """Names a sampler or stream that the run must not read ahead, and state that it could not copy.
 
     Both sides of an audit share these.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._setup, self._replica = setup, replica
-        self._replicates = backend.replicates  # A run under a policy is unchecked anyway.
-        self._report = functools.cache(functools.partial(report_unchecked, backend))
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        self._replicates = parts.backend.replicates  # A run under a policy is unchecked anyway.
+        self._warn = functools.cache(functools.partial(report_unchecked, parts.backend))
 
     def begin_window(self, step: Step) -> None:
         if path := self._replica.kept_state:
             text = f"the run cannot copy {path:.200}, and a worker goes on with another value"
-            self._report("kept_state", f"{text}. Let state_dict() return what changes as numbers, arrays or tensors")
+            self._warn("kept_state", f"{text}. Let state_dict() return what changes as numbers, arrays or tensors")
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         order, window = self._setup.order, step.window
@@ -121,7 +119,7 @@ class CopyWatch(Watcher):
             return
         persistence = setup.reader.persistence
         if persistence and persistence.unchecked_reason:
-            self._report("persistent_processes", persistence.unchecked_reason)
+            self._warn("persistent_processes", persistence.unchecked_reason)
 
     def end_loop(self) -> None:
         stream = self._setup.stream
@@ -137,7 +135,7 @@ class CopyWatch(Watcher):
             f"the run reads {what} ahead, and cannot get the same batches from it again. "
             "So it may train other samples than alone"
         )
-        self._report(
+        self._warn(
             "read_ahead", f"{text}. Let the batches depend only on a seed and on values that change between epochs"
         )
 

@@ -7,40 +7,36 @@ drift apart. `Setup` knows PyTorch's own layers before the first step, and this 
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import Collection
 
 import torch
 
 from paceline import _compat
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect, report_unchecked
+from paceline._base.backend import Effect, report_unchecked
 from paceline._data.division import Iteration
-from paceline._state.tensors import FlatModel
 from paceline._state.values import checksums
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.sharing import STOPPED
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline._step.window import Kind
 
 
-class ForwardWrites(Watcher):
+class ForwardWrites(PhaseWatcher):
     """Compares the weights around each outermost call of a module in a dry run, and undoes the changes.
 
     In a script's own loop, an audit's pass has stashed weights, and the `Auditor` calls `keep_whole`.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
-        self._setup, self._backend, self._model = setup, backend, model
-        self._report = functools.cache(backend.report)
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
         self._has_shared = False  # Whether this worker has made a divided step.
         self._hooks = contextlib.ExitStack()
         self._outer: torch.nn.Module | None = None  # The module whose call is open.
         self._sums: dict[torch.Tensor, int] = {}  # Checksums of its weights before the call.
         self._written: set[torch.Tensor] = set()
         self._copies: dict[torch.Tensor, torch.Tensor] = {}  # The weights before the dry run, on the host.
-        self.keep_whole(set(model.written_in_forward))
+        self.keep_whole(set(self._model.written_in_forward))
 
     def begin_read(self, step: Step, one: Iteration) -> None:
         """A copy of all weights is expensive. Only before the first divided step can it keep the result exact."""
@@ -54,11 +50,10 @@ class ForwardWrites(Watcher):
             self._hooks.enter_context(hooks.register_module_forward_pre_hook(self._before_call))
             self._hooks.enter_context(hooks.register_module_forward_hook(self._after_call, always_call=True))
 
-    def end_iteration(self, step: Step) -> None:
+    def end_iteration(self, step: Step | None = None) -> None:
         self._hooks.close()
 
-    def leave_loop(self) -> None:
-        self._hooks.close()
+    leave_loop = close = end_iteration
 
     def end_window(self, step: Step) -> None:
         window = step.window
@@ -75,9 +70,6 @@ class ForwardWrites(Watcher):
         for weight in written & copies.keys():
             weight.data.copy_(copies[weight])
         self.keep_whole(written)
-
-    def close(self) -> None:
-        self._hooks.close()
 
     def keep_whole(self, written: Collection[torch.Tensor]) -> None:
         """A forward pass has changed these parameters."""

@@ -6,32 +6,29 @@ step. This watcher also finds the calls of `torch.nn.functional`.
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Sequence
 
 from torch.autograd.graph import Node
 
 from paceline import _compat
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Effect
 from paceline._state import embeddings
-from paceline._state.tensors import FlatModel
-from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline.errors import InvalidArgument
 
 _CAUSE = "scale_grad_by_freq counts the lookups of a whole batch"
 _WHOLE = f"{_CAUSE}, so each batch stays whole. {advice.SLICED_BATCHES}"
 
 
-class FrequencyScaling(Watcher):
+class FrequencyScaling(PhaseWatcher):
     """Reads the graphs of the audits' passes, and of the worker's first backward pass."""
 
-    def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
-        self._setup, self._report = setup, functools.cache(backend.report)
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
         self._reads_graph = True
-        if setup.keeps_batches_whole and embeddings.scaled_by_frequency(model.layers()):
+        if self._setup.keeps_batches_whole and embeddings.scaled_by_frequency(self._model.layers()):
             self._report(Effect.NOTE, "frequency_scaling", _WHOLE)
 
     def begin_window(self, step: Step) -> None:

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from paceline._base.backend import Backend, Effect
-from paceline._state.tensors import FlatModel
-from paceline._step.setup import Setup
+from paceline._base.backend import Effect
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 
 
-class FrozenWatch(Watcher):
+class FrozenWatch(PhaseWatcher):
     """Reads their bits, because a version counter misses writes through `.data` and those of custom kernels.
 
     That reads all buffers. So it happens after 1, 2, 4, ... windows, and when a loop ends.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, model: FlatModel) -> None:
-        self._setup, self._backend, self._model = setup, backend, model
-        self._sums = model.frozen.buffer_sums()
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        self._sums = self._model.frozen.buffer_sums()
         self._windows = 0
 
     def end_window(self, step: Step) -> None:

@@ -15,11 +15,10 @@ from torch.autograd.graph import Node
 
 from paceline import _compat
 from paceline._base import advice, transfers
-from paceline._base.backend import AuditResult, Backend, Effect
+from paceline._base.backend import AuditResult, Effect
 from paceline._data.division import Iteration
-from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 
 _CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node of the autograd graph.
 _UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
@@ -93,7 +92,7 @@ class _MarkedNode(Protocol):
     next_functions: Sequence[tuple[Node | None, int]]
 
 
-class LossWeigher(Watcher):
+class LossWeigher(PhaseWatcher):
     """Marks each cross entropy in the autograd graph, and gives a backward pass the weight of those that it reaches.
 
     All workers must weigh and exchange alike, so no such decision depends on the labels of a part. With one label for
@@ -101,11 +100,10 @@ class LossWeigher(Watcher):
     batch whole.
     """
 
-    def __init__(self, setup: Setup, backend: Backend) -> None:
-        self._setup = setup
-        self._report = functools.cache(backend.report)
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
         # Whether a call of `paceline.weight` could help.
-        self._can_advise = setup.has_own_loop or setup.division.accumulation == 1
+        self._can_advise = parts.setup.has_own_loop or parts.setup.division.accumulation == 1
         self._seen: list[_Passes] = []  # This window's passes with terms.
         self._weight: _Weight | None = None  # Sum over this window's sub-batches.
         self._windows = 0
@@ -172,7 +170,7 @@ class LossWeigher(Watcher):
             self._has_terms = True
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
-        if self._step.joins_backward:
+        if self._gradients.is_open:  # This pass shares its exchange, and so its weight, with the last one.
             self._passes.are_several = True
         else:
             self._passes = _Passes(self._iteration, self._samples)

@@ -6,23 +6,20 @@ gradient grows with the number of micro-batches.
 
 from __future__ import annotations
 
-import functools
 
 from paceline._agreement import loop_code
-from paceline._base.backend import Backend, Effect
-from paceline._base.notes import Notes
-from paceline._step.setup import Setup
+from paceline._base.backend import Effect
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline._step.window import Window
 
 
-class MicroBatches:
+class MicroBatches(PhaseWatcher):
     """Compares the backward passes of a batch in real steps and in audit passes."""
 
-    def __init__(self, setup: Setup, backend: Backend, notes: Notes) -> None:
-        self._setup, self._notes = setup, notes
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        setup, self._replicates = parts.setup, parts.backend.replicates
         self._batch_size = setup.checked_batch if setup.order and setup.loss_reduction != "sum" else 0
-        self._replicates = backend.replicates
-        self._report = functools.cache(backend.report)
         self._whole = 0  # Passes of a whole batch, or 0 if this worker has had none.
         self._audited: set[int] = set()
         self._depth = 0  # `loop_code.loop_depth` at the start of an audit's pass on the parameter server, or 0.
@@ -32,7 +29,7 @@ class MicroBatches:
         if self._batch_size and self._setup.has_own_loop and not (self._replicates or self._audited):
             self._depth = loop_code.loop_depth()
 
-    def before_backward(self) -> None:
+    def note_backward(self) -> None:
         if 0 < self._depth < loop_code.loop_depth():
             self._report(Effect.MIN_PART, "micro_batches", "")
 

@@ -4,44 +4,40 @@ overflows.
 
 from __future__ import annotations
 
-import functools
 from typing import SupportsFloat
 
 import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Effect
 from paceline._data.division import Iteration
 from paceline._data.generators import global_states, torch_state
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state import batch_norm
-from paceline._state.replica import Replica
-from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline._step.window import Window
 
 
-class NoiseWatch(Watcher):
+class NoiseWatch(PhaseWatcher):
     """Compares the global generators before a window's first read and after its update."""
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._setup = setup
-        self._report = functools.cache(backend.report)
-        self._devices = replica.model.accelerators()
-        self._norms = replica.model.layers_of(_compat.BatchNorm)
-        self._rnns = replica.model.layers_of(torch.nn.RNNBase)
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        self._devices = self._model.accelerators()
+        self._norms = self._model.layers_of(_compat.BatchNorm)
+        self._rnns = self._model.layers_of(torch.nn.RNNBase)
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = True
         # Whether this worker has had exactly the iterations of the script alone.
-        self._is_lone = setup.settings.rank == 0
-        self._optimizers = len(replica.optimizers)
+        self._is_lone = parts.setup.settings.rank == 0
+        self._optimizers = len(parts.replica.optimizers)
         self._windows = self._updates = 0  # `_updates` counts from the start of the iteration.
         self._first_states: list[object] = []
-        self._scalers = replica.scalers  # Empty after the first overflow in a divided step.
+        self._scalers = parts.replica.scalers  # Empty after the first overflow in a divided step.
         self._scales: list[SupportsFloat] = []  # Their scales at the start of the window.
         # Their scales before and after the last divided window.
         self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []

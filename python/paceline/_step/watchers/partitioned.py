@@ -14,7 +14,6 @@ from paceline._base import environment
 from paceline._base.backend import ServerBackend
 from paceline._data.division import Iteration
 from paceline._state.tensors import FlatModel
-from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
@@ -73,11 +72,10 @@ class ClassWeights(Watcher):
         if facts:
             self._backend.state_facts({"machine": environment.machine_name(), "facts": facts, "accepted": accepted})
 
-    def end_iteration(self, step: Step) -> None:
+    def end_iteration(self, step: Step | None = None) -> None:
         self._patches.close()
 
-    def close(self) -> None:
-        self._patches.close()
+    close = end_iteration
 
     def _noting(self, position: int, name: str) -> Callable[..., object]:
         def call(original: Callable[..., object], *args: object, **kwargs: object) -> object:
@@ -87,14 +85,3 @@ class ClassWeights(Watcher):
             return original(*args, **kwargs)
 
         return call
-
-
-class SharedLoss(Watcher):
-    """Replaces the step's loss with the mean of all hosts, which `PushedLoss` has sent."""
-
-    def __init__(self, backend: ServerBackend, gradients: GradientAverager) -> None:
-        self._backend, self._gradients = backend, gradients
-
-    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
-        if step.window.assignment and (mean := self._backend.mean_loss()) is not None:
-            self._gradients.loss.replace(mean)

@@ -10,34 +10,46 @@ from paceline._state import instances
 from paceline._state.bulk import stackable
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.dependencies import Dependencies
 from paceline._step.watchers.mismatches import Mismatch
-from paceline._step.window import Window
+from paceline._step.watchers.watcher import Watcher
 
 _MAX_PAIRS = 128
 
 
-class PrivateState:
-    """Watches copies of the weights, and writes outside `optimizer.step()`. `signs` lists the cases."""
+class PrivateState(Watcher):
+    """Watches copies of the weights, and writes outside `optimizer.step()`. `diagnostics` lists the cases."""
 
-    def __init__(self, setup: Setup, replica: Replica) -> None:
-        self._setup, self._replica = setup, replica
+    def __init__(self, setup: Setup, replica: Replica, dependencies: Dependencies) -> None:
+        self._setup, self._replica, self._dependencies = setup, replica, dependencies
         self._copies: list[object] | None = None  # Result of `_sample_copies` at the first window.
-        self._expected: list[torch.Tensor] = []  # Result of `FlatModel.sample(2)`, for the next `compare_weights`.
+        self._expected: list[torch.Tensor] = []  # Result of `FlatModel.sample(2)`, for the next comparison.
         self._pairs: list[tuple[torch.Tensor, torch.Tensor]] = []  # Expected and found samples, not yet compared.
         # These flags stay on their devices, so that no step waits.
         self._differs: dict[torch.device, torch.Tensor] = {}
 
-    def begin_window(self, weights: list[torch.Tensor]) -> None:
+    def begin_window(self, step: Step) -> None:
         if self._copies is None:
             self._copies = self._sample_copies()
         # Without a loader the window begins inside optimizer.step(), so a wrapper's write is still to come.
-        self._expected = [] if self._setup.order else weights
+        self._expected = [] if self._setup.order else self._dependencies.weights
 
-    def after_update(self, window: Window) -> None:
-        if not window.traits.measures:  # An audit swaps the weights.
+    def before_update(self, step: Step) -> None:
+        self._compare_weights()
+
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
+        if not step.window.traits.measures:  # An audit swaps the weights.
             self._expected = self._replica.model.sample(2)
 
-    def compare_weights(self, sample: list[torch.Tensor] | None = None) -> None:
+    def end_window(self, step: Step) -> None:
+        if not (step.window.trains and step.may_commit):  # Otherwise the commit samples the same weights.
+            self._compare_weights()
+
+    def after_window(self, step: Step) -> None:
+        self._compare_weights(self._replica.trained_sample())
+
+    def _compare_weights(self, sample: list[torch.Tensor] | None = None) -> None:
         """Notices weights that change outside `optimizer.step()`.
 
         A wrapper such as Lookahead changes them from a state of its own. The caller may have a fresh `sample`.

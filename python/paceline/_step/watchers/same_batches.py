@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import contextlib
 
-from paceline._base.notes import Notes
 from paceline._data import checksums
 from paceline._data.iterables import RowStream
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.sharing import Sharing
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 
 _KEPT = 32  # Checksums that wait for a late worker.
 _FIX = "give the source a random generator of its own, from which the loop draws nothing, and shuffle in its __iter__"
 
 
-class SameBatches(Watcher):
+class SameBatches(PhaseWatcher):
     """Compares the batches 1, 2, 4, 8 and so on of each epoch with those of the main script. No worker waits."""
 
-    def __init__(self, setup: Setup, stream: RowStream, notes: Notes, sharing: Sharing) -> None:
-        self._setup, self._stream, self._notes, self._sharing = setup, stream, notes, sharing
+    def __init__(self, parts: PhaseParts, stream: RowStream, sharing: Sharing) -> None:
+        super().__init__(parts)
+        self._stream, self._sharing = stream, sharing
         self._own: dict[str, tuple[int, checksums.Checksum]] = {}  # Each with the step of its batch.
         self._main: dict[str, checksums.Checksum] = {}
         self._agreed = 0  # First step after the last equal batch.

@@ -7,28 +7,27 @@ import collections
 from paceline._agreement import counts
 from paceline._agreement.loop_code import Use
 from paceline._data.division import Iteration
-from paceline._state.replica import Replica
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.mismatches import Mismatch, MismatchTracker
 from paceline._step.watchers.sharing import Sharing
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline.errors import InvalidArgument
 
 _MAX_SIZES = 16
 _FIX = "count with paceline.steps(), times the size of a whole batch"
 
 
-class SampleCounts(Watcher):
+class SampleCounts(PhaseWatcher):
     """Reads the loop's variables around two windows of each size. An audit's passes have different sizes.
 
     Such a count disproves the declaration that the loop keeps none. The run has resumed or repeated the loop by that
     declaration, and cannot correct the count. So a main script whose count is wrong commits no further step.
     """
 
-    def __init__(self, setup: Setup, replica: Replica, tracker: MismatchTracker, sharing: Sharing) -> None:
-        self._setup, self._schedules, self._tracker, self._sharing = setup, replica.schedules, tracker, sharing
-        self._counts = counts.Counts(has_exact_rows=bool(setup.order))
+    def __init__(self, parts: PhaseParts, tracker: MismatchTracker, sharing: Sharing) -> None:
+        super().__init__(parts)
+        self._schedules, self._tracker, self._sharing = parts.replica.schedules, tracker, sharing
+        self._counts = counts.Counts(has_exact_rows=bool(parts.setup.order))
         self._sizes: collections.Counter[int] = collections.Counter()
         self._before: counts.Values = {}
         self._rows: list[int] = []  # For each iteration of the open window.

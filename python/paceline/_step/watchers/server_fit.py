@@ -8,21 +8,19 @@ from __future__ import annotations
 import torch
 
 from paceline import _compat
-from paceline._base.backend import Backend, Effect
+from paceline._base.backend import Effect
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._engines.tables import find_tables
-from paceline._state.replica import Replica
-from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline.errors import InvalidArgument
 
 
-class ServerFit(Watcher):
+class ServerFit(PhaseWatcher):
     """Checks the script's objects and its first step on this worker. The run gives no hint before that step."""
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._setup, self._backend, self._replica = setup, backend, replica
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
         self._is_checked = False
         self._should_recommend = False
         # The optimizers that have stepped in the open window, each with the backward passes before its call.

@@ -9,20 +9,18 @@ from typing import Any
 
 from torch.autograd.graph import Node
 
-from paceline._base.backend import Backend, Effect, report_unchecked
-from paceline._state.replica import Replica
-from paceline._step.gradients import GradientAverager, ScheduleFlags
-from paceline._step.setup import Setup
+from paceline._base.backend import Effect, report_unchecked
+from paceline._step.gradients import ScheduleFlags
 from paceline._step.step import Step
-from paceline._step.watchers.counters import CounterWatch
+from paceline._step.watchers.mismatches import MismatchTracker
 from paceline._step.watchers.sharing import Sharing
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 
 _OTHER_RATES = "the workers have set different learning rates"
 _FIX = "compute the rate from paceline.steps(), and change it on all workers"
 
 
-class SharedRate(Watcher):
+class SharedRate(PhaseWatcher):
     """Sends the learning rate in the step flags of each exchange.
 
     A restarted script counts from 0 again, so it would apply the rates of earlier steps, and its weights would drift.
@@ -34,19 +32,11 @@ class SharedRate(Watcher):
     replica has the whole schedule of PyTorch's classes. If a scheduler takes values, `SchedulerWatch` sends those.
     """
 
-    def __init__(
-        self,
-        setup: Setup,
-        backend: Backend,
-        replica: Replica,
-        gradients: GradientAverager,
-        counters: CounterWatch,
-        sharing: Sharing,
-    ) -> None:
-        self._setup, self._replica, self._gradients, self._counters = setup, replica, gradients, counters
-        self._report = functools.cache(functools.partial(report_unchecked, backend, "own_rate"))
-        self._sharing, self._step = sharing, 0
-        self._may_send = setup.has_own_loop and bool(replica.optimizers) and replica.has_own_rates
+    def __init__(self, parts: PhaseParts, tracker: MismatchTracker, sharing: Sharing) -> None:
+        super().__init__(parts)
+        self._warn = functools.cache(functools.partial(report_unchecked, parts.backend, "own_rate"))
+        self._tracker, self._sharing, self._step = tracker, sharing, 0
+        self._may_send = parts.setup.has_own_loop and bool(parts.replica.optimizers) and parts.replica.has_own_rates
         self._sent: float | None = None  # The script's own rate in this window's last backward pass.
 
     def begin_window(self, step: Step) -> None:
@@ -56,7 +46,7 @@ class SharedRate(Watcher):
         is_free = self._may_send and all([schedule.is_repeatable for schedule in self._replica.schedules])
         self._sent = self._own_rate() if is_free else None
         if self._sent is not None:
-            priority = self._counters.steps_made + (1.5 if self._setup.settings.is_main_now else 1)
+            priority = self._tracker.steps_made + (1.5 if self._setup.settings.is_main_now else 1)
             self._gradients.schedule_flags = ScheduleFlags(priority, self._sent)
 
     def before_update(self, step: Step) -> None:
@@ -72,16 +62,14 @@ class SharedRate(Watcher):
         is_main_rate = winner.priority == self._gradients.schedule_flags.priority + 0.5
         # Two machines may round a cosine differently.
         if not (math.isclose(winner.value, self._sent) or (is_main_rate and self.on_other_rates())):
-            self._report(
-                f"{_OTHER_RATES}, so all apply that of the script that has made the most steps. Please {_FIX}"
-            )
+            self._warn(f"{_OTHER_RATES}, so all apply that of the script that has made the most steps. Please {_FIX}")
         if own == self._sent:
             return winner.value
         return own * winner.value / self._sent if self._sent else own
 
     def on_other_rates(self) -> bool:
         """This script's rate differs from the main script's. Returns False if missed iterations may explain that."""
-        tracker = self._counters.tracker
+        tracker = self._tracker
         if tracker.first or tracker.expected_step != self._step or not (self._may_send and self._sharing.may_divide):
             return False
         self._sharing.stop("own_rate", _OTHER_RATES, _FIX, effect=Effect.UNCHECKED)

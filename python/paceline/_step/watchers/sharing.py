@@ -4,21 +4,20 @@ from __future__ import annotations
 
 from paceline._agreement import loop_code
 from paceline._base import advice
-from paceline._base.backend import Backend, Effect
-from paceline._step.setup import Setup
+from paceline._base.backend import Effect
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline.errors import InvalidArgument
 
 STOPPED = "stopped"  # lockstep::kStopped
 
 
-class Sharing(Watcher):
+class Sharing(PhaseWatcher):
     """Knows in which steps the main script has lacked samples, as far as this worker can tell."""
 
-    def __init__(self, setup: Setup, backend: Backend) -> None:
-        self._setup, self._backend = setup, backend
-        self.may_divide = bool(setup.checked_batch or setup.has_groups)  # Whether a worker may get a part of a batch.
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        self.may_divide = bool(parts.setup.checked_batch or parts.setup.has_groups)  # Whether a batch may be divided.
         self.is_part = False  # Whether the open window lacks samples of its step.
         self._shared = range(0)
         self._stopped: set[str] = set()

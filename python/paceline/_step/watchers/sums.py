@@ -10,17 +10,16 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Sequence
-from typing import Protocol
 
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paceline._base import advice
-from paceline._base.backend import Backend, report_unchecked
+from paceline._base.backend import report_unchecked
 from paceline._base.process import logger
 from paceline._data.order import Order
-from paceline._state.replica import EpochLoss, Replica
+from paceline._state.replica import EpochLoss
 from paceline._step import telemetry
-from paceline._step.gradients import GradientAverager, ScheduleFlags
+from paceline._step.gradients import ScheduleFlags
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
 from paceline._step.watchers.watcher import Watcher
@@ -32,26 +31,13 @@ _TOLERANCE = 1e-3  # Relative difference between two validations that different 
 _MAX_VALUE = 2.0**36  # Replaces larger values and NaN, because step flags must be finite.
 
 
-class _Session(telemetry.SessionState, Protocol):
-    recorder: telemetry.Recorder
-
-    @property
-    def backend(self) -> Backend: ...
-
-    @property
-    def replica(self) -> Replica: ...
-
-    @property
-    def gradients(self) -> GradientAverager: ...
-
-
 class LossReport(Watcher):
     """Adds each step's loss to the replica's `EpochLoss`, and records it for the dashboard.
 
     The main worker prints the epoch's loss, because it has the replica after each epoch.
     """
 
-    def __init__(self, session: _Session) -> None:
+    def __init__(self, session: telemetry.SessionState) -> None:
         self.is_shared = False  # Whether other workers train too, or are about to.
         self._session = session
         self._loss = StepLoss()
@@ -167,7 +153,7 @@ class SchedulerWatch(Watcher):
     one. So the main worker learns whether anybody has confirmed its value.
     """
 
-    def __init__(self, session: _Session, losses: LossReport) -> None:
+    def __init__(self, session: telemetry.SessionState, losses: LossReport) -> None:
         self._session, self._losses = session, losses
         self._given: dict[int, tuple[str, float]] = {}  # Name and last value of each scheduler, by its id.
         self._open: list[tuple[str, float]] = []  # Those that the open step compares.

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Sequence
+from typing import Concatenate, NamedTuple, ParamSpec
 
 import torch
 from torch.autograd.graph import Node
 
+from paceline._base.backend import Backend
+from paceline._base.notes import Notes
 from paceline._data.division import Iteration
+from paceline._state.replica import Replica
+from paceline._step.cursor import Cursor
+from paceline._step.gradients import GradientAverager
+from paceline._step.setup import Setup
 from paceline._step.step import Step
+
+P = ParamSpec("P")
 
 
 class Watcher:
     """Gets the events of a `Session`, in the order of these methods. A subclass overrides those that it needs."""
-
-    def enter_epoch(self) -> None:
-        """`paceline.epochs()` yields an epoch that the run has not left. Only `process_watchers` get the event."""
 
     def begin_window(self, step: Step) -> None:
         """A window begins, or goes on after a pause."""
@@ -63,13 +70,40 @@ class Watcher:
         """The phase or the process ends. The watcher removes its hooks."""
 
 
-class Listeners(dict[str, list[Watcher]]):
-    """For the name of an event, the watchers that override its method. Most watchers need few of a step's events."""
+class PhaseParts(NamedTuple):
+    """What the watchers of one phase observe."""
 
-    def __init__(self, watchers: Callable[[], Sequence[Watcher]]) -> None:
+    setup: Setup
+    backend: Backend
+    replica: Replica
+    cursor: Cursor
+    gradients: GradientAverager
+    notes: Notes
+
+
+class PhaseWatcher(Watcher):
+    """Lives as long as one phase. Its `_report` sends each diagnostic once."""
+
+    def __init__(self, parts: PhaseParts) -> None:
+        self._setup, self._backend, self._replica, self._cursor, self._gradients, self._notes = parts
+        self._model, self._report = parts.replica.model, functools.cache(parts.backend.report)
+
+
+class Listeners(dict[Callable[..., None], list[Callable[..., None]]]):
+    """For each event, the methods that override it. Most watchers need few of a step's events."""
+
+    _watchers: Sequence[Watcher] = ()
+
+    def attach(self, watchers: Sequence[Watcher]) -> None:
+        """From now on, only these watchers get the events, in this order."""
         self._watchers = watchers
+        self.clear()
 
-    def __missing__(self, event: str) -> list[Watcher]:
-        ignored = getattr(Watcher, event)
-        self[event] = [watcher for watcher in self._watchers() if getattr(type(watcher), event) is not ignored]
-        return self[event]
+    def tell(self, event: Callable[Concatenate[Watcher, P], None], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """`event` is a method of the class `Watcher`."""
+        for method in self[event]:
+            method(*args, **kwargs)
+
+    def __missing__(self, event: Callable[..., None]) -> list[Callable[..., None]]:
+        methods = (getattr(watcher, event.__name__) for watcher in self._watchers)
+        return self.setdefault(event, [method for method in methods if method.__func__ is not event])

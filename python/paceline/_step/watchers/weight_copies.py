@@ -11,13 +11,12 @@ from collections.abc import Iterable
 
 import torch
 
-from paceline._base.backend import Backend, Effect
-from paceline._state.replica import Replica, is_known_optimizer
+from paceline._base.backend import Effect
+from paceline._state.replica import is_known_optimizer
 from paceline._state.tensors import FlatModel
 from paceline._state.values import sample_of, tensors_in
-from paceline._step.setup import Setup
 from paceline._step.step import Step
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 from paceline.errors import InvalidArgument
 
 _COMPARED = 64  # Values of each tensor.
@@ -25,15 +24,15 @@ _COMPARED = 64  # Values of each tensor.
 _MAX_DISTANCE = 0.5
 
 
-class WeightCopies(Watcher):
+class WeightCopies(PhaseWatcher):
     """Searches the state of unknown optimizers after 1, 2, 4, ... steps, because some make their copy late.
 
     A script with `after_refresh` updates such a copy by itself.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._setup, self._backend, self._replica = setup, backend, replica
-        self._is_settled = setup.after_refresh is not None
+    def __init__(self, parts: PhaseParts) -> None:
+        super().__init__(parts)
+        self._is_settled = parts.setup.after_refresh is not None
         self._steps = 0
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:

@@ -10,27 +10,21 @@ from collections.abc import Sequence
 from torch.autograd.graph import Node
 from torch.utils.hooks import RemovableHandle
 
-from paceline._base.backend import Backend
 from paceline._data.division import Iteration
 from paceline._state import gradient_hooks
-from paceline._state.tensors import FlatModel
-from paceline._step.gradients import GradientAverager
-from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.sharing import Sharing
-from paceline._step.watchers.watcher import Watcher
+from paceline._step.watchers.watcher import PhaseParts, PhaseWatcher
 
 _HOW_TO_CLIP = "clip with torch.nn.utils.clip_grad_norm_ or clip_grad_value_, once just before optimizer.step()"
 
 
-class WholeGradients(Watcher):
+class WholeGradients(PhaseWatcher):
     """The main script's hooks get no made-up gradients, because they may log them."""
 
-    def __init__(
-        self, setup: Setup, backend: Backend, model: FlatModel, gradients: GradientAverager, sharing: Sharing
-    ) -> None:
-        self._setup, self._backend, self._model = setup, backend, model
-        self._gradients, self._sharing = gradients, sharing
+    def __init__(self, parts: PhaseParts, sharing: Sharing) -> None:
+        super().__init__(parts)
+        self._sharing = sharing
         self._next_hook = -1  # PyTorch's count of all hooks at the last search.
         self._tested: set[tuple[int, object]] = set()
 
