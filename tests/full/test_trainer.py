@@ -217,6 +217,18 @@ def test_a_worker_that_gets_a_logged_step_with_its_replica_does_not_log_it_again
         assert [entry["step"] for entry in trainer.state.log_history if "loss" in entry] == [2, 4]
 
 
+def test_a_replica_from_before_a_log_adds_no_loss_to_the_next_log(tmp_path, monkeypatch):
+    def make(folder):
+        return make_trainer(tmp_path / folder, num_train_epochs=1, eval_strategy="no")
+
+    means = {"loss": [100.0, 2], "train_loss": [100.0, 2]}
+    monkeypatch.setattr("paceline._adapters.trainer_loss.Loss.state_dict", lambda _: means)
+    (alone := make("alone")).train()
+    run = fake_run(lambda step: [12] if step < 2 else [7, 5])
+    _, joiner = run.train(lambda session: train(make(str(session.settings.rank)), session), 2)
+    assert column(joiner.state.log_history, "loss") == pytest.approx(column(alone.state.log_history, "loss"), rel=1e-4)
+
+
 def test_calibration_and_audit_change_nothing_and_copy_no_weights(tmp_path, monkeypatch):
     monkeypatch.delattr("paceline._step.watchers.audit.WeightStash")
     (alone := make_trainer(tmp_path / "alone", max_steps=3)).train()

@@ -315,7 +315,7 @@ class _Training:
     ) -> TrainerControl:
         assert self._work
         work = self._work
-        self._loss.end_step(work)
+        self._loss.end_step(work, follows_log=self._events.logged == work.window.step)
         self._counters.end_window(work)
         may_evaluate = self._feeder.end_work(work.window)
         control = self._show_step(control)

@@ -146,8 +146,10 @@ class Loss:
         if self._is_shared:
             self._sum = gradients.loss
 
-    def end_step(self, work: Work) -> None:
+    def end_step(self, work: Work, follows_log: bool) -> None:
         """Records the loss of a step, unless this worker has had only a dummy."""
+        if follows_log:  # Another worker may have made that log, after it had sent its means with the replica.
+            self._means["loss"] = _Mean()
         if not (work.window.assignment and work.window.weight) or self._session.gradients.is_failed:
             metrics = _compat_huggingface.trl_metrics(self._trainer)
             for name in metrics.keys() - {"num_tokens"}:
