@@ -29,29 +29,16 @@ core::Stop divergence_stop(const std::string& problem) {
 }  // namespace
 
 Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncPolicy> policy)
-    : options_(std::move(options)),
-      strategy_(options_, std::move(policy)),
-      metrics_(options_, out_),
-      roster_(options_, strategy_),
-      log_(options_.servers, out_),
-      evaluations_(options_.evaluation.every_samples,
-                   core::first_incarnation(options_.history.term),
-                   options_.evaluation.keeps_best() ? Evaluations::Purpose::BestModel
-                                                    : Evaluations::Purpose::Curve),
-      failures_(out_, roster_, metrics_),
-      detector_(options_, out_, roster_),
-      checkpointer_(options_, out_, roster_, strategy_, log_, scripts_, metrics_.stats()),
-      admission_({options_, out_, roster_, strategy_, detector_, metrics_.stats()}) {
-  metrics_.resize(roster_.slots());
-  if (strategy_.splits_data()) metrics_.stats().batches_per_step = options_.data_partitions;
-  startup_.emplace(
-      Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
+    : run_(std::move(options), std::move(policy)) {
+  run_.metrics.resize(run_.roster.slots());
+  if (run_.strategy.splits_data()) run_.stats.batches_per_step = run_.options.data_partitions;
+  startup_.emplace(run_);
 }
 
 core::Outputs Coordinator::step(Time now, const core::Input& input, core::Outputs outputs) {
-  out_.begin(now, outputs);
+  run_.out.begin(now, outputs);
   if (const auto* resumed = std::get_if<core::Resumed>(&input)) {
-    out_.take(*resumed);
+    run_.out.take(*resumed);
     return outputs;
   }
   if (moves_since_) {
@@ -60,33 +47,33 @@ core::Outputs Coordinator::step(Time now, const core::Input& input, core::Output
     if (!is_finished_) std::visit([this](const auto& what) { on(what); }, input);
     if (!moves_since_) advance();
   }
-  metrics_.stats().now = out_.real_time();
+  run_.stats.now = run_.out.real_time();
   if (const Ledger* const ledger = training_ ? &training_->ledger() : nullptr)
-    metrics_.stats().samples.leased = ledger->in_units(ledger->leased_count());
+    run_.stats.samples.leased = ledger->in_units(ledger->leased_count());
   return outputs;
 }
 
 void Coordinator::on(const core::Received& received) {
   const NodeId from = received.from;
   const Payload& payload = received.payload;
-  const bool is_server = from.role == Role::Server && roster_.has(from);
+  const bool is_server = from.role == Role::Server && run_.roster.has(from);
   const bool is_worker = from.role == Role::Worker;
   const WorkerId worker{from.index};
   // Its host is lost, or the news of it has not come yet. The worker repeats its Join.
-  if (is_worker && !roster_.machines().is_present(worker)) return;
+  if (is_worker && !run_.roster.machines().is_present(worker)) return;
   if (is_server) {
     const auto* registration = std::get_if<protocol::Register>(&received.message);
     if (registration ? !is_ours(from.index, *registration)
-                     : roster_.servers()[from.index].is_foreign)
+                     : run_.roster.servers()[from.index].is_foreign)
       return;
     // A repetition may come late. Only the first one on a link shows a server that is behind.
-    const Roster::Server& known = roster_.servers()[from.index];
+    const Roster::Server& known = run_.roster.servers()[from.index];
     if (registration && !known.is_foreign && known.has_spoken &&
         registration->process_id == known.process_id &&
-        registration->decided < log_.done(from.index))
+        registration->decided < run_.log.done(from.index))
       return;
   }
-  roster_.heard(from, out_.now());
+  run_.roster.heard(from, run_.out.now());
   const auto route = [&](const auto& message) {
     if constexpr (requires { from_server(from.index, message); }) {
       if (is_server) from_server(from.index, message);
@@ -107,16 +94,16 @@ void Coordinator::on(const core::Received& received) {
 // ---- from stage to stage ----
 
 void Coordinator::on(const core::Started&) {
-  if (options_.history.resume && metrics_.stats().start.empty()) {
-    metrics_.stats().start = core::without_reasons(options_.history.resume->start);
+  if (run_.options.history.resume && run_.stats.start.empty()) {
+    run_.stats.start = core::without_reasons(run_.options.history.resume->start);
   }
-  detector_.start();
+  run_.detector.start();
   startup_->start();
-  if (options_.history.restores) {
-    restore_.emplace(Restore::Parts{options_, out_, roster_.machines(), detector_,
-                                    metrics_.stats().checkpoints});
+  if (run_.options.history.restores) {
+    restore_.emplace(Restore::Parts{run_.options, run_.out, run_.roster.machines(), run_.detector,
+                                    run_.stats.checkpoints});
   }
-  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kCoordinatorTick});
+  run_.out.emit(core::SetTimer{core::TimerId::Tick, run_.out.now() + kCoordinatorTick});
 }
 
 void Coordinator::try_start() {
@@ -126,15 +113,15 @@ void Coordinator::try_start() {
 
 void Coordinator::advance_restore() {
   if (is_finished_ || !restore_->advance()) return;
-  options_.history.resume = restore_->model();
+  run_.options.history.resume = restore_->model();
   restore_.reset();
-  metrics_.begin_at(options_.history.resume.get());
+  run_.metrics.begin_at(run_.options.history.resume.get());
   startup_->start();
   // The restore has waited for the trusted workers. The start must not wait for the absent again.
-  std::vector<WorkerId> absent = roster_.machines().present_workers();
-  std::erase_if(absent, [&](WorkerId id) { return !roster_.machines().is_trusted(id); });
+  std::vector<WorkerId> absent = run_.roster.machines().present_workers();
+  std::erase_if(absent, [&](WorkerId id) { return !run_.roster.machines().is_trusted(id); });
   if (std::erase_if(absent, [&](WorkerId id) { return recovery()->has_deferred(id); }) > 0) {
-    for (const WorkerId worker : absent) roster_.await(worker, false);
+    for (const WorkerId worker : absent) run_.roster.await(worker, false);
   }
   admit_deferred();
   end_if_no_worker_is_left();
@@ -146,7 +133,7 @@ void Coordinator::admit_deferred() {
   const std::map<WorkerId, protocol::Join> deferred = recovery()->take_deferred();
   for (const bool is_remote : {false, true}) {
     for (const auto& [worker, join] : deferred) {
-      if (roster_.is_remote(worker) == is_remote && !is_finished_) from_worker(worker, join);
+      if (run_.roster.is_remote(worker) == is_remote && !is_finished_) from_worker(worker, join);
     }
   }
 }
@@ -156,12 +143,11 @@ void Coordinator::follow(Startup::Outcome outcome) {
   RunState* const state = std::get_if<RunState>(&outcome);
   if (state == nullptr) return;
   startup_.reset();
-  options_.history.resume = nullptr;  // The servers have it now.
-  options_.initial_model = nullptr;
-  training_.emplace(Training::Parts{options_, out_, roster_, strategy_, log_, evaluations_,
-                                    checkpointer_, metrics_},
-                    std::move(*state));
-  if (strategy_.group()) code_watch_.emplace(options_, out_, roster_, strategy_, stats().version);
+  run_.options.history.resume = nullptr;  // The servers have it now.
+  run_.options.initial_model = nullptr;
+  training_.emplace(run_, std::move(*state));
+  if (run_.strategy.group())
+    code_watch_.emplace(run_.options, run_.out, run_.roster, run_.strategy, stats().version);
   training_->start(requested_);
 }
 
@@ -176,7 +162,7 @@ void Coordinator::on(const core::StopRequested& request) {
   if (shutdown_) return shutdown_->request(stop);
   requested_ = stop;
   // The servers of an earlier coordinator have a model, which must be saved first.
-  if (training_ || options_.history.term == 0) end(stop);
+  if (training_ || run_.options.history.term == 0) end(stop);
 }
 
 void Coordinator::advance() {
@@ -184,16 +170,14 @@ void Coordinator::advance() {
   follow_quarantine();
   if (!shutdown_ && training_->ending()) {
     const core::Stop reason = *training_->ending();
-    metrics_.stats().phase = core::Phase::Finishing;
-    metrics_.stats().failure = why_it_failed(reason);
-    metrics_.record(log_.repeated());
-    shutdown_.emplace(Shutdown::Parts{options_, out_, roster_, *training_, evaluations_,
-                                      checkpointer_, metrics_.stats()},
-                      reason, requested_);
+    run_.stats.phase = core::Phase::Finishing;
+    run_.stats.failure = why_it_failed(reason);
+    run_.metrics.record(run_.log.repeated());
+    shutdown_.emplace(run_, training_->publisher(), reason, requested_);
     shutdown_->collect();
-    out_.log(core::Level::Info, cat("training ends: ", reason.why));
+    run_.out.log(core::Level::Info, cat("training ends: ", reason.why));
   }
-  if (checkpointer_.take_deferred()) training_->checkpoint();
+  if (run_.checkpointer.take_deferred()) training_->publisher().checkpoint();
   if (!shutdown_) return;
   if (const std::optional<core::Stop> outcome = shutdown_->outcome()) finish(*outcome);
 }
@@ -218,12 +202,12 @@ void Coordinator::follow_quarantine() {
 
 // A worker that is removed for good learns that when it joins again.
 void Coordinator::expel(WorkerId worker) {
-  if (!roster_.is_in(worker)) return;
-  out_.send(worker_node(worker),
-            protocol::Expelled{roster_.incarnation(worker), "its push was left out", true});
+  if (!run_.roster.is_in(worker)) return;
+  run_.out.send(worker_node(worker),
+                protocol::Expelled{run_.roster.incarnation(worker), "its push was left out", true});
   held_back_.erase(worker);
   if (training_->quarantine().is_removed(worker)) {
-    failures_.note(
+    run_.failures.note(
         core::failure_of(worker_node(worker), core::FailureCause::Outlier, kBadGradients));
   }
   remove(worker, std::nullopt);
@@ -231,42 +215,44 @@ void Coordinator::expel(WorkerId worker) {
 
 void Coordinator::finish(const core::Stop& stop) {
   if (std::exchange(is_finished_, true)) return;
-  best_.flush();
-  if (training_ && !shutdown_) metrics_.record(log_.repeated());
+  run_.best.flush();
+  if (training_ && !shutdown_) run_.metrics.record(run_.log.repeated());
   if (stop.successor != core::Successor::None) {
-    out_.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Warning, stop.why);
-    return out_.emit(stop);
+    run_.out.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Warning,
+                 stop.why);
+    return run_.out.emit(stop);
   }
   // No training has followed the restore. The model may exist only in this process.
-  if (const auto& model = options_.history.resume; model && options_.history.restores) {
-    metrics_.stats().model.saved = model->version;
+  if (const auto& model = run_.options.history.resume; model && run_.options.history.restores) {
+    run_.stats.model.saved = model->version;
     core::Save save{core::Save::When::Stopped, *model};
     core::record_reasons(stats(), save.checkpoint);
-    out_.emit(std::move(save));
+    run_.out.emit(std::move(save));
   }
-  metrics_.stats().phase = core::Phase::Done;
-  metrics_.stats().failure = why_it_failed(stop);
+  run_.stats.phase = core::Phase::Done;
+  run_.stats.failure = why_it_failed(stop);
   const auto tell = [&](NodeId node) {
-    if (roster_.is_up(node)) out_.send(node, protocol::Finish{stop.exit_code, stop.why});
+    if (run_.roster.is_up(node)) run_.out.send(node, protocol::Finish{stop.exit_code, stop.why});
   };
-  for (std::uint32_t w = 0; w < roster_.slots(); ++w) tell(worker_node({w}));
+  for (std::uint32_t w = 0; w < run_.roster.slots(); ++w) tell(worker_node({w}));
   tell(kEvaluator);
-  for (std::uint32_t s = 0; s < options_.servers; ++s) tell(server_node(s));
-  out_.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Error,
-           cat("the run ends: ", stop.why));
-  out_.emit(stop);
+  for (std::uint32_t s = 0; s < run_.options.servers; ++s) tell(server_node(s));
+  run_.out.log(stop.exit_code == ExitCode::Ok ? core::Level::Info : core::Level::Error,
+               cat("the run ends: ", stop.why));
+  run_.out.emit(stop);
 }
 
 // ---- links and processes ----
 
 void Coordinator::on(const core::PeerUp& up) {
-  roster_.connected(up.node, out_.now());
-  if (up.node.role == Role::Server && roster_.has(up.node)) admission_.server_linked(up.node.index);
+  run_.roster.connected(up.node, run_.out.now());
+  if (up.node.role == Role::Server && run_.roster.has(up.node))
+    run_.admission.server_linked(up.node.index);
 }
 
 void Coordinator::on(const core::PeerDown& down) {
-  if (!roster_.has(down.node)) return;
-  roster_.disconnected(down.node, out_.now());
+  if (!run_.roster.has(down.node)) return;
+  run_.roster.disconnected(down.node, run_.out.now());
   const core::Failure failure =
       core::failure_of(down.node, core::FailureCause::Connection, down.why);
   if (down.node.role == Role::Worker) {
@@ -274,32 +260,32 @@ void Coordinator::on(const core::PeerDown& down) {
     if (recovery()) recovery()->forget_deferred(worker);
     if (training_ && training_->is_leaving(worker)) return;
     remove(worker, failure);
-    if (!down.refused || !detector_.refused_again(worker)) return;
+    if (!down.refused || !run_.detector.refused_again(worker)) return;
     // The worker would be sent the same message for ever. One of another host is refused instead.
-    if (roster_.is_remote(worker)) return;
+    if (run_.roster.is_remote(worker)) return;
     end({ExitCode::Failed, cat(to_string(down.node), " cannot read what it is sent: ", down.why)});
   } else if (down.node == kEvaluator) {
-    if (roster_.evaluator().in) remove_evaluator(failure, true);
-  } else if (roster_.servers()[down.node.index].process_id != 0) {
+    if (run_.roster.evaluator().in) remove_evaluator(failure, true);
+  } else if (run_.roster.servers()[down.node.index].process_id != 0) {
     // Only the link may be broken. The agent tells the user of a real loss.
-    out_.log(core::Level::Info,
-             cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
-                 seconds_text(options_.timeouts.server), " for it"));
+    run_.out.log(core::Level::Info,
+                 cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
+                     seconds_text(run_.options.timeouts.server), " for it"));
   }
 }
 
 void Coordinator::on(const core::ProcessDied& died) {
-  if (!roster_.has(died.node)) return;
+  if (!run_.roster.has(died.node)) return;
   const core::Failure failure = core::failure_of(died);
   if (died.node.role == Role::Worker) return worker_died({died.node.index}, died);
   if (died.node == kEvaluator) {
-    if (roster_.evaluator().in) return remove_evaluator(failure, died.returns);
-    failures_.explain(failure);
-    roster_.evaluator().is_gone = !died.returns;
+    if (run_.roster.evaluator().in) return remove_evaluator(failure, died.returns);
+    run_.failures.explain(failure);
+    run_.roster.evaluator().is_gone = !died.returns;
     return;
   }
-  failures_.note(failure);
-  roster_.heard(died.node, out_.now());
+  run_.failures.note(failure);
+  run_.roster.heard(died.node, run_.out.now());
   lose_server(cat(to_string(died.node), " ended: ", died.cause,
                   "; its part of the parameters is lost with it"),
               core::Successor::None);
@@ -307,18 +293,18 @@ void Coordinator::on(const core::ProcessDied& died) {
 
 void Coordinator::worker_died(WorkerId worker, const core::ProcessDied& died) {
   const core::Failure failure = core::failure_of(died);
-  core::lower_memory_limit(metrics_.stats(), out_, died);
-  if (!died.returns) roster_.ended(worker);
+  core::lower_memory_limit(run_.stats, run_.out, died);
+  if (!died.returns) run_.roster.ended(worker);
   if (!died.returns && startup_) startup_->quorum().ended(worker);
-  data_set_.forget(worker);
+  run_.data_set.forget(worker);
   if (restore_) restore_->forget(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   if (training_ && training_->is_leaving(worker)) {
     remove(worker, std::nullopt);
-  } else if (roster_.is_in(worker)) {
+  } else if (run_.roster.is_in(worker)) {
     remove(worker, failure);
   } else if (died.signal != 0 || died.exit_code != 0) {
-    failures_.explain(failure);
+    run_.failures.explain(failure);
   }
   last_death_ = failure;
   try_start();
@@ -333,40 +319,42 @@ void Coordinator::end_if_no_worker_is_left() {
     return each.is_local && each.workers == 0;
   };
   const bool may_wait = training_
-                            ? roster_.machines().may_regain_workers()
-                            : options_.history.restores &&
-                                  std::ranges::any_of(roster_.machines().all(), is_idle_leader);
-  if (!roster_.all_ended() || may_wait) return;
+                            ? run_.roster.machines().may_regain_workers()
+                            : run_.options.history.restores &&
+                                  std::ranges::any_of(run_.roster.machines().all(), is_idle_leader);
+  if (!run_.roster.all_ended() || may_wait) return;
   // A leader that leaves has no workers either, and a worker of another host may be restarting.
-  const auto lives = [&](WorkerId id) { return !roster_.has_ended(id); };
-  if (options_.history.restores && std::ranges::any_of(roster_.machines().present_workers(), lives))
+  const auto lives = [&](WorkerId id) { return !run_.roster.has_ended(id); };
+  if (run_.options.history.restores &&
+      std::ranges::any_of(run_.roster.machines().present_workers(), lives))
     return;
-  const core::Failure* const known = failures_.last_of_a_worker();
+  const core::Failure* const known = run_.failures.last_of_a_worker();
   const core::Failure& named = known != nullptr ? *known : *last_death_;
-  end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
+  end({run_.failures.exit_code(),
+       cat("no worker is left; ", to_string(named.node), ": ", named.text)});
 }
 
 void Coordinator::on(const core::MachinesChanged& changed) {
-  const core::Machines::Change change = roster_.update(changed.machines);
-  metrics_.resize(roster_.slots());
-  if (training_) training_->resize(roster_.slots());
+  const core::Machines::Change change = run_.roster.update(changed.machines);
+  run_.metrics.resize(run_.roster.slots());
+  if (training_) training_->resize(run_.roster.slots());
   if (startup_) startup_->machines_changed(change);
-  roster_.settle({.gone = change.gone});  // The run must not begin to wait for one of them.
+  run_.roster.settle({.gone = change.gone});  // The run must not begin to wait for one of them.
   for (const WorkerId worker : change.gone) {
     const NodeId node = worker_node(worker);
     held_back_.erase(worker);
-    data_set_.forget(worker);
+    run_.data_set.forget(worker);
     if (restore_) restore_->forget(worker);
     if (training_ && training_->is_leaving(worker)) remove(worker, std::nullopt);
     remove(worker,
            core::failure_of(node, core::FailureCause::Connection, "the run has lost its machine"));
-    roster_.disconnected(node, out_.now());
-    out_.emit(core::Disconnect{node});
+    run_.roster.disconnected(node, run_.out.now());
+    run_.out.emit(core::Disconnect{node});
   }
-  roster_.settle({.come = change.come});
+  run_.roster.settle({.come = change.come});
   for (const WorkerId worker : change.fresh) {
-    detector_.forgive(worker);
-    metrics_.stats().workers[worker.value].limit = 0;
+    run_.detector.forgive(worker);
+    run_.stats.workers[worker.value].limit = 0;
     if (training_) training_->quarantine().forget(worker);
   }
   try_start();
@@ -374,19 +362,19 @@ void Coordinator::on(const core::MachinesChanged& changed) {
 
 // failure: null if the worker leaves in order.
 void Coordinator::remove(WorkerId worker, std::optional<core::Failure> failure) {
-  if (!roster_.leave(worker, out_.now())) return;
-  if (failure) failures_.note(*failure);
+  if (!run_.roster.leave(worker, run_.out.now())) return;
+  if (failure) run_.failures.note(*failure);
   if (training_) return training_->leave(worker, failure ? Departure::Lost : Departure::Orderly);
   startup_->left(worker);
-  admission_.welcome_initialiser();
+  run_.admission.welcome_initialiser();
   try_start();
 }
 
 void Coordinator::remove_evaluator(core::Failure failure, bool returns) {
-  roster_.evaluator().in = false;
-  roster_.evaluator().is_gone = !returns;
-  evaluations_.forget();
-  failures_.note(std::move(failure));
+  run_.roster.evaluator().in = false;
+  run_.roster.evaluator().is_gone = !returns;
+  run_.evaluations.forget();
+  run_.failures.note(std::move(failure));
   if (shutdown_) shutdown_->evaluator_left();
 }
 
@@ -395,7 +383,7 @@ void Coordinator::lose_server(const std::string& why, core::Successor successor)
   if (!shutdown_ || !shutdown_->has_model()) {
     return finish({.exit_code = ExitCode::Failed, .why = why, .successor = successor});
   }
-  roster_.evaluator().is_gone = true;
+  run_.roster.evaluator().is_gone = true;
 }
 
 // ---- time ----
@@ -407,30 +395,31 @@ void Coordinator::on(const core::TimerFired& fired) {
 }
 
 void Coordinator::tick() {
-  out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kCoordinatorTick});
-  if (detector_.tick() && roster_.evaluator().in) {
-    for (const protocol::Evaluate& question : evaluations_.open()) out_.send(kEvaluator, question);
+  run_.out.emit(core::SetTimer{core::TimerId::Tick, run_.out.now() + kCoordinatorTick});
+  if (run_.detector.tick() && run_.roster.evaluator().in) {
+    for (const protocol::Evaluate& question : run_.evaluations.open())
+      run_.out.send(kEvaluator, question);
   }
-  if (const auto server = detector_.lost_server(metrics_.stats().server_silence)) {
+  if (const auto server = run_.detector.lost_server(run_.stats.server_silence)) {
     const NodeId node = server_node(*server);
     if (!stats().model.saved)
-      failures_.note(core::failure_of(node, core::FailureCause::Silence, "was silent"));
+      run_.failures.note(core::failure_of(node, core::FailureCause::Silence, "was silent"));
     lose_server(cat(to_string(node), " has been silent for ",
                     seconds_text(stats().server_silence[*server]),
                     "; its part of the parameters is lost with it"));
     if (is_finished_) return;
   }
-  for (std::uint32_t s = 0; s < options_.servers; ++s) {
-    const Roster::Server& server = roster_.servers()[s];
-    if (server.process_id != 0 && server.up) log_.send_overdue(s);
+  for (std::uint32_t s = 0; s < run_.options.servers; ++s) {
+    const Roster::Server& server = run_.roster.servers()[s];
+    if (server.process_id != 0 && server.up) run_.log.send_overdue(s);
   }
   remove_silent();
-  scripts_.tick();
+  run_.scripts.tick();
   admit_deferred();
   await_data_set();
   if (is_finished_) return;
   if (training_) {
-    training_->tick(failures_.exit_code());
+    training_->tick();
   } else if (restore_) {
     advance_restore();
   } else {
@@ -443,19 +432,20 @@ void Coordinator::tick() {
   }
   advance();
   if (is_finished_) return;
-  if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
+  if (training_ && !shutdown_ && run_.metrics.is_record_due())
+    run_.metrics.record(run_.log.repeated());
 }
 
 // The scripts cannot join before they know the set, so their time to start begins after this wait.
 void Coordinator::await_data_set() {
-  if (const std::optional<core::Stop> stop = data_set_.tick()) return end(*stop);
-  if (startup_ && data_set_.is_waiting()) startup_->extend(kCoordinatorTick);
+  if (const std::optional<core::Stop> stop = run_.data_set.tick()) return end(*stop);
+  if (startup_ && run_.data_set.is_waiting()) startup_->extend(kCoordinatorTick);
 }
 
 // The next coordinator does not know the strikes. It would wait for a banned main worker again, and
 // regroup forever.
 void Coordinator::regroup(const core::Stop& stop) {
-  const WorkerId main = roster_.machines().main();
+  const WorkerId main = run_.roster.machines().main();
   if (training_->expects_push() || !training_->quarantine().holds_back(main)) return finish(stop);
   end({ExitCode::Failed,
        cat("the gradient code needs ", name_of(stats(), main),
@@ -467,43 +457,44 @@ void Coordinator::watch_partitions() {
       (training_ ? training_->ending().has_value() : !startup_->awaits_partitions()))
     return;
   if (const std::optional<core::Stop> stop = partitions_.tick()) return end(*stop);
-  if (!checkpointer_.is_idle() || !partitions_.take_save_request() || !training_) return;
-  out_.log(core::Level::Warning, "the run saves a checkpoint before it waits");
-  training_->request_checkpoint();
+  if (!run_.checkpointer.is_idle() || !partitions_.take_save_request() || !training_) return;
+  run_.out.log(core::Level::Warning, "the run saves a checkpoint before it waits");
+  training_->publisher().request_checkpoint();
 }
 
 void Coordinator::remove_silent() {
-  const auto [workers, limit] = detector_.silent_workers(
+  const auto [workers, limit] = run_.detector.silent_workers(
       [&](std::span<const WorkerId> silent) { return training_ && training_->waits_for(silent); });
   for (const WorkerId worker : workers) {
     if (training_ && training_->is_leaving(worker)) continue;  // Training will dismiss it.
     remove(worker, core::failure_of(worker_node(worker), core::FailureCause::Silence,
                                     cat("was silent for ", seconds_text(limit))));
-    out_.emit(core::Disconnect{worker_node(worker)});
+    run_.out.emit(core::Disconnect{worker_node(worker)});
   }
-  if (!detector_.is_evaluator_silent()) return;
-  out_.emit(core::Disconnect{kEvaluator});
+  if (!run_.detector.is_evaluator_silent()) return;
+  run_.out.emit(core::Disconnect{kEvaluator});
   remove_evaluator(core::failure_of(kEvaluator, core::FailureCause::Silence, "was silent"), true);
 }
 
 // ---- checkpoints ----
 
 void Coordinator::on(const core::Saved& saved) {
-  if (saved.is_best) return best_.written(saved);
+  if (saved.is_best) return run_.best.written(saved);
   if (saved.has_diverged) return finish(divergence_stop(saved.problem));
-  checkpointer_.written(saved, !shutdown_ || !shutdown_->has_model());
+  run_.checkpointer.written(saved, !shutdown_ || !shutdown_->has_model());
 }
 
 // If a checkpoint is on its way already, whoever waits will ask again.
 void Coordinator::on(const core::SaveNow&) {
-  if (training_ && !shutdown_ && checkpointer_.is_idle()) training_->request_checkpoint();
+  if (training_ && !shutdown_ && run_.checkpointer.is_idle())
+    training_->publisher().request_checkpoint();
 }
 
 // The run goes on from this checkpoint with other servers. The agent asks again if it is too early.
 void Coordinator::begin_move() {
-  if (!training_ || training_->ending() || !checkpointer_.is_idle()) return;
-  training_->checkpoint();
-  moves_since_ = out_.now();
+  if (!training_ || training_->ending() || !run_.checkpointer.is_idle()) return;
+  training_->publisher().checkpoint();
+  moves_since_ = run_.out.now();
 }
 
 // A later update would be lost, so the coordinator reads only the parts of the checkpoint. If one
@@ -525,11 +516,11 @@ void Coordinator::advance_move(const core::Input& input) {
     finish(
         {.why = "the parameters move to other servers", .successor = core::Successor::Generation});
   } else if (const auto* down = std::get_if<core::PeerDown>(&input)) {
-    if (down->node.role == Role::Server && checkpointer_.missing_server()) stay(down->why);
+    if (down->node.role == Role::Server && run_.checkpointer.missing_server()) stay(down->why);
   } else if (std::holds_alternative<core::TimerFired>(input)) {
-    out_.emit(core::SetTimer{core::TimerId::Tick, out_.now() + kCoordinatorTick});
-    const Duration limit = options_.timeouts.silence + roster_.transfer_time();
-    if (checkpointer_.missing_server() && out_.now() - *moves_since_ > limit)
+    run_.out.emit(core::SetTimer{core::TimerId::Tick, run_.out.now() + kCoordinatorTick});
+    const Duration limit = run_.options.timeouts.silence + run_.roster.transfer_time();
+    if (run_.checkpointer.missing_server() && run_.out.now() - *moves_since_ > limit)
       stay("a server has not sent its part");
   }
 }
@@ -539,14 +530,14 @@ void Coordinator::advance_move(const core::Input& input) {
 // A host that was cut off may still have a server of an earlier generation. A server of this
 // generation counts once it has promised to obey no earlier coordinator.
 bool Coordinator::is_ours(std::uint32_t server, const protocol::Register& message) {
-  const core::RunHistory& history = options_.history;
+  const core::RunHistory& history = run_.options.history;
   if (message.generation == history.generation && message.term == history.term) return true;
-  roster_.distrust(server);
+  run_.roster.distrust(server);
   if (message.generation == history.generation) {
-    out_.send(server_node(server), protocol::Lead{history.generation, history.term});
+    run_.out.send(server_node(server), protocol::Lead{history.generation, history.term});
   } else {
-    out_.emit(core::Disconnect{server_node(server)});
-    roster_.disconnected(server_node(server), out_.now());
+    run_.out.emit(core::Disconnect{server_node(server)});
+    run_.roster.disconnected(server_node(server), run_.out.now());
   }
   return false;
 }
@@ -554,39 +545,41 @@ bool Coordinator::is_ours(std::uint32_t server, const protocol::Register& messag
 void Coordinator::from_server(std::uint32_t server, const protocol::Register& message) {
   if (message.process_id == 0) return;
   const std::string name = to_string(server_node(server));
-  const bool is_new = roster_.servers()[server].process_id != message.process_id;
+  const bool is_new = run_.roster.servers()[server].process_id != message.process_id;
   const bool has_decisions = !recovery();
-  if (!roster_.registered(server, message) && (has_decisions || options_.history.term > 0)) {
+  if (!run_.roster.registered(server, message) &&
+      (has_decisions || run_.options.history.term > 0)) {
     return lose_server(cat(name, " came back without its part of the parameters"));
   }
-  if (has_decisions && (message.decided < log_.done(server) || message.decided > log_.last())) {
+  if (has_decisions &&
+      (message.decided < run_.log.done(server) || message.decided > run_.log.last())) {
     return lose_server(cat(name, " came back at decision ", message.decided,
-                           ", but it had acknowledged decision ", log_.done(server)));
+                           ", but it had acknowledged decision ", run_.log.done(server)));
   }
   if (startup_) {
     if (const std::optional<core::Stop> stop = startup_->take(server, message))
       return finish(*stop);
   }
-  admission_.configure(server);
-  log_.send_missing(server);
-  if (is_new) admission_.welcome_all();
+  run_.admission.configure(server);
+  run_.log.send_missing(server);
+  if (is_new) run_.admission.welcome_all();
   admit_deferred();
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Initialised&) {
-  if (roster_.initialised(server)) try_start();
+  if (run_.roster.initialised(server)) try_start();
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Held& held) {
-  log_.done(server, held.decided, held.repeated);
+  run_.log.done(server, held.decided, held.repeated);
   if (!training_) return recovery()->take(server, held);
-  if (training_->take(server, held)) detector_.forgive(held.push.worker);
+  if (training_->take(server, held)) run_.detector.forgive(held.push.worker);
 }
 
 // The strike ends the worker's incarnation, so the reports of other servers do not count again.
 void Coordinator::from_server(std::uint32_t, const protocol::PushCorrupt& corrupt) {
   const PushId& push = corrupt.push;
-  if (training_ && !training_->ending() && roster_.is_current(push.worker, push.incarnation))
+  if (training_ && !training_->ending() && run_.roster.is_current(push.worker, push.incarnation))
     training_->quarantine().reject(push.worker, corrupt.why);
 }
 
@@ -595,23 +588,23 @@ void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Decided& decided) {
-  log_.done(server, decided.number, decided.repeated);
+  run_.log.done(server, decided.number, decided.repeated);
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::ShardNorms& norms) {
-  log_.take(server, norms);
+  run_.log.take(server, norms);
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) {
-  admission_.server_answered(server, pong.number);
-  if (checkpointer_.abandon_if_lost(server) && shutdown_) shutdown_->collect();
+  run_.admission.server_answered(server, pong.number);
+  if (run_.checkpointer.abandon_if_lost(server) && shutdown_) shutdown_->collect();
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& head,
                               const Payload& payload) {
-  std::optional<core::Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
+  std::optional<core::Checkpoint> checkpoint = run_.checkpointer.take(server, head, payload);
   if (!checkpoint) return;
-  if (!shutdown_) return checkpointer_.write(core::Save::When::Running, std::move(*checkpoint));
+  if (!shutdown_) return run_.checkpointer.write(core::Save::When::Running, std::move(*checkpoint));
   if (const Status finite = core::check_finite(*checkpoint); !finite)
     return finish(divergence_stop(to_string(finite.error())));
   shutdown_->save(std::move(*checkpoint));
@@ -621,25 +614,25 @@ void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& 
 
 // False: that incarnation is over, and the worker is told so.
 bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
-  if (roster_.is_current(worker, incarnation)) return true;
+  if (run_.roster.is_current(worker, incarnation)) return true;
   if (incarnation != 0) {
-    out_.send(worker_node(worker), protocol::Expelled{incarnation, "this incarnation is over"});
+    run_.out.send(worker_node(worker), protocol::Expelled{incarnation, "this incarnation is over"});
   }
   return false;
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::OwnPartitions& own) {
-  data_set_.take(worker, own);
+  run_.data_set.take(worker, own);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   if (join.process_id == 0 || shutdown_)
     return;  // The worker learns of the end when the model is saved.
   if (training_ && training_->quarantine().is_removed(worker)) {
-    return admission_.refuse(worker_node(worker), kBadGradients);
+    return run_.admission.refuse(worker_node(worker), kBadGradients);
   }
-  if (roster_.is_remote(worker) && detector_.cannot_talk(worker)) {
-    return admission_.refuse(worker_node(worker), kUnreadable);
+  if (run_.roster.is_remote(worker) && run_.detector.cannot_talk(worker)) {
+    return run_.admission.refuse(worker_node(worker), kUnreadable);
   }
   if (restore_) {
     recovery()->defer(worker, join);
@@ -647,44 +640,44 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
     return advance_restore();
   }
   if (startup_ && startup_->defers(worker)) return recovery()->defer(worker, join);
-  if (!roster_.has_model()) {
+  if (!run_.roster.has_model()) {
     if (const Status usable = startup_ ? startup_->check_initial_model(join) : Status{}; !usable)
       return finish({exit_code_of(usable.error()), to_string(usable.error())});
-    const std::uint64_t limit = roster_.max_shards(join);
-    metrics_.stats().model.max_shards = limit;
-    if (0 < limit && limit < options_.servers) {
-      return finish({.why = cat("the model is too small for ", options_.servers, " servers"),
+    const std::uint64_t limit = run_.roster.max_shards(join);
+    run_.stats.model.max_shards = limit;
+    if (0 < limit && limit < run_.options.servers) {
+      return finish({.why = cat("the model is too small for ", run_.options.servers, " servers"),
                      .successor = core::Successor::Generation});
     }
   }
-  if (!training_ && roster_.has_model() && data_set_.is_sole_holder(worker)) {
+  if (!training_ && run_.roster.has_model() && run_.data_set.is_sole_holder(worker)) {
     // The training cannot begin without this script, so a refusal would only make the others wait.
-    if (const Status fits = roster_.fits(worker_node(worker), join); !fits)
+    if (const Status fits = run_.roster.fits(worker_node(worker), join); !fits)
       return finish({ExitCode::Failed, to_string(fits.error())});
   }
-  const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
+  const std::optional<Admission::Admitted> admitted = run_.admission.admit(worker, join);
   if (!admitted) return;
   if (admitted->replaces) {
-    failures_.note(core::failure_of(worker_node(worker), core::FailureCause::Connection,
-                                    "it came back before it was missed"));
+    run_.failures.note(core::failure_of(worker_node(worker), core::FailureCause::Connection,
+                                        "it came back before it was missed"));
     training_ ? training_->leave(worker, Departure::Lost) : startup_->left(worker);
   }
   const bool is_adopted =
       admitted->is_new && recovery() && recovery()->adopt(worker, join.in_flight);
-  admission_.welcome(worker, *admitted, is_adopted);
+  run_.admission.welcome(worker, *admitted, is_adopted);
   if (admitted->is_first) admit_deferred();
   if (recovery()) try_start();
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
-  if (!is_current(worker, ready.incarnation) || roster_.is_ready(worker)) return;
+  if (!is_current(worker, ready.incarnation) || run_.roster.is_ready(worker)) return;
   if (training_ && training_->quarantine().holds_back(worker)) {
     held_back_[worker] = ready.incarnation;
     return;
   }
-  roster_.ready(worker);
+  run_.roster.ready(worker);
   audits_.greet(worker);
-  relay_.greet(worker);
+  run_.relay.greet(worker);
   if (training_) return training_->join(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   try_start();
@@ -693,139 +686,139 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Ready& ready) {
 void Coordinator::from_worker(WorkerId worker, const protocol::Ask& ask) {
   if (!is_current(worker, ask.incarnation)) return;
   // Only a worker that is ready asks, so its Ready was lost.
-  if (!roster_.is_ready(worker)) return from_worker(worker, protocol::Ready{ask.incarnation});
+  if (!run_.roster.is_ready(worker)) return from_worker(worker, protocol::Ready{ask.incarnation});
   if (training_) training_->take(worker, ask);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progress) {
-  if (!roster_.is_current(worker, progress.incarnation)) return;
-  metrics_.reported(worker, progress);
-  if (const GradientCode* const code = strategy_.code()) {
+  if (!run_.roster.is_current(worker, progress.incarnation)) return;
+  run_.metrics.reported(worker, progress);
+  if (const GradientCode* const code = run_.strategy.code()) {
     const auto size_at = std::bind_front(&GradientCode::low_rank_size, code);
-    metrics_.stats().model.layers =
-        core::largest_layers(roster_.tensors(), progress.ranks, size_at);
+    run_.stats.model.layers = core::largest_layers(run_.roster.tensors(), progress.ranks, size_at);
   }
   if (code_watch_) code_watch_->take_ranks(progress.ranks);
   if (!progress.problem.empty()) return;
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease == nullptr || !lease->note_report(progress.step)) return;
-  metrics_.stepped(worker, progress, strategy_.partitions_of(worker), strategy_.holders().sizes());
+  run_.metrics.stepped(worker, progress, run_.strategy.partitions_of(worker),
+                       run_.strategy.holders().sizes());
   if (training_) training_->take(worker, progress);
-  if (auto warning = slowdown_.take(out_.now(), worker, progress))
-    out_.log(core::Level::Warning, std::move(*warning));
+  if (auto warning = slowdown_.take(run_.out.now(), worker, progress))
+    run_.out.log(core::Level::Warning, std::move(*warning));
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& timing) {
-  metrics_.stats().workers[worker.value].timing = timing;
+  run_.stats.workers[worker.value].timing = timing;
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::LearningRates& rates) {
-  relay_.take(worker, rates);
+  run_.relay.take(worker, rates);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::TrainingResult& result) {
-  relay_.take(worker, result);
+  run_.relay.take(worker, result);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Decisions& head,
                               const Payload& variables) {
-  relay_.take(worker, head, variables);
+  run_.relay.take(worker, head, variables);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::StepFacts& facts) {
-  const Status agrees = data_set_.check(facts);
+  const Status agrees = run_.data_set.check(facts);
   if (agrees) return;
-  if (data_set_.is_sole_holder(worker))
+  if (run_.data_set.is_sole_holder(worker))
     return finish({ExitCode::Failed, to_string(agrees.error())});
-  admission_.refuse(worker_node(worker), to_string(agrees.error()));
+  run_.admission.refuse(worker_node(worker), to_string(agrees.error()));
 }
 
 // A main worker that has trained whole batches so far can go on with them.
 void Coordinator::from_worker(WorkerId worker, const protocol::Audited& audited) {
-  if (!roster_.is_in(worker)) return;
+  if (!run_.roster.is_in(worker)) return;
   const Status can_divide = audits_.take(worker, audited);
   if (can_divide) return;
   const std::string why = to_string(can_divide.error());
-  const bool is_newcomer = training_ && !roster_.is_ready(worker);
-  if (is_newcomer || !roster_.machines().is_trusted(worker))
-    return admission_.refuse(worker_node(worker), why);
-  if (training_) core::add_reason(metrics_.stats().pushes.differences, {"sliced_loss", why});
+  const bool is_newcomer = training_ && !run_.roster.is_ready(worker);
+  if (is_newcomer || !run_.roster.machines().is_trusted(worker))
+    return run_.admission.refuse(worker_node(worker), why);
+  if (training_) core::add_reason(run_.stats.pushes.differences, {"sliced_loss", why});
   end({ExitCode::Failed, why});
 }
 
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {
   if (finding.effect == protocol::Finding::Effect::Unchecked) {
-    core::add_reason(metrics_.stats().pushes.unchecked, {finding.kind, finding.text});
+    core::add_reason(run_.stats.pushes.unchecked, {finding.kind, finding.text});
   } else {
-    metrics_.differs({finding.kind, finding.text});
+    run_.metrics.differs({finding.kind, finding.text});
   }
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye) {
-  out_.log(core::Level::Info, cat("worker ", worker, " leaves"));
+  run_.out.log(core::Level::Info, cat("worker ", worker, " leaves"));
   if (!training_ || !training_->awaits_last_push(worker, goodbye)) remove(worker, std::nullopt);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Chunk& chunk,
                               const Payload& payload) {
-  if (!restore_) return scripts_.take(worker, chunk, payload);
+  if (!restore_) return run_.scripts.take(worker, chunk, payload);
   restore_->take(worker, chunk, payload);
   advance_restore();
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::ScriptState& state) {
-  scripts_.take(worker, state);
+  run_.scripts.take(worker, state);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::FetchScriptState& request) {
-  scripts_.take(worker, request);
+  run_.scripts.take(worker, request);
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::ChunksTaken& taken) {
-  scripts_.take(worker, taken);
+  run_.scripts.take(worker, taken);
 }
 
 // ---- messages of anybody ----
 
 void Coordinator::from_node(NodeId node, const protocol::Join& join) {
   if (node != kEvaluator || join.process_id == 0) return;
-  if (!admission_.admit_evaluator(join)) return;
+  if (!run_.admission.admit_evaluator(join)) return;
   if (shutdown_) shutdown_->evaluator_joined();
-  if (options_.evaluation.keeps_best()) try_start();
+  if (run_.options.evaluation.keeps_best()) try_start();
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated,
                             const Payload& weights) {
   if (node != kEvaluator) return;
-  const std::optional<core::EvaluationStats> evaluation = evaluations_.answered(evaluated);
+  const std::optional<core::EvaluationStats> evaluation = run_.evaluations.answered(evaluated);
   if (!evaluation) return;
-  best_.take(*evaluation, weights);
-  if (metrics_.evaluated(*evaluation) && options_.evaluation.stop_at_target) {
+  run_.best.take(*evaluation, weights);
+  if (run_.metrics.evaluated(*evaluation) && run_.options.evaluation.stop_at_target) {
     end({ExitCode::Ok, "the target accuracy is reached"});
   }
-  if (best_.is_out_of_patience()) training_->stop_early();
+  if (run_.best.is_out_of_patience()) training_->stop_early();
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Failed& failed) {
-  if (!roster_.has(node)) return;
+  if (!run_.roster.has(node)) return;
   core::Failure failure = core::failure_of(node, core::FailureCause::Error, failed.why);
   failure.exit_code = static_cast<int>(failed.exit_code);
   if (node.role == Role::Worker) return remove({node.index}, failure);
   if (node == kEvaluator) return remove_evaluator(failure, true);
-  failures_.note(failure);
+  run_.failures.note(failure);
   lose_server(cat(to_string(node), " failed: ", failure.text), failed.exit_code == ExitCode::Usage
                                                                    ? core::Successor::None
                                                                    : core::Successor::Generation);
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Ping& ping) {
-  out_.send(node, protocol::Pong{ping.number});
+  run_.out.send(node, protocol::Pong{ping.number});
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Pong& pong) {
   const WorkerId worker{node.index};
   if (node.role == Role::Worker && restore_) restore_->take(worker, pong);
-  if (node.role != Role::Worker || !roster_.has(node) || !roster_.is_in(worker)) return;
+  if (node.role != Role::Worker || !run_.roster.has(node) || !run_.roster.is_in(worker)) return;
   if (auto failure = hangs_.take(worker, pong.activity)) remove(worker, std::move(failure));
 }
 

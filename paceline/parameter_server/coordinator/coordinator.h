@@ -8,15 +8,13 @@
 
 #include "paceline/core/hang_detector.h"
 #include "paceline/parameter_server/coordinator/audit_relay.h"
-#include "paceline/parameter_server/coordinator/best_model.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
-#include "paceline/parameter_server/coordinator/main_script_relay.h"
-#include "paceline/parameter_server/coordinator/membership/data_set_agreement.h"
 #include "paceline/parameter_server/coordinator/membership/partition_watch.h"
 #include "paceline/parameter_server/coordinator/restore.h"
 #include "paceline/parameter_server/coordinator/shutdown.h"
 #include "paceline/parameter_server/coordinator/slowdown_watch.h"
 #include "paceline/parameter_server/coordinator/startup.h"
+#include "paceline/parameter_server/coordinator/training.h"
 
 // Each server sees only its shard, and each worker only its step. Somebody must decide for all of
 // them who is in the run, who trains which samples, and in which order pushes count. Otherwise the
@@ -44,14 +42,14 @@ class Coordinator {
                      core::Outputs outputs = {});  // Appends to `outputs`.
 
   // The statistics as of the last step.
-  const core::RunStats& stats() const { return metrics_.stats(); }
+  const core::RunStats& stats() const { return run_.stats; }
   // The same at a later time, with the waits that are still open.
-  core::RunStats stats_at(Time now) const { return metrics_.stats_at(now); }
-  std::uint64_t decisions() const { return log_.last(); }
+  core::RunStats stats_at(Time now) const { return run_.metrics.stats_at(now); }
+  std::uint64_t decisions() const { return run_.log.last(); }
   const Training* training() const { return training_ ? &*training_ : nullptr; }  // null: not yet
   // The model for empty servers. It is null if a worker makes a new one, and during training.
   const std::shared_ptr<const core::Checkpoint>& first_model() const {
-    return options_.history.resume;
+    return run_.options.history.resume;
   }
 
  private:
@@ -130,25 +128,11 @@ class Coordinator {
   void advance();
   void finish(const core::Stop& stop);
 
-  CoordinatorOptions options_;
-  core::Outbox out_;
-  Strategy strategy_;
-  Metrics metrics_;
-  Roster roster_;
-  DecisionLog log_;
-  Evaluations evaluations_;
-  BestModel best_{options_, out_, roster_, metrics_.stats().checkpoints.newest};
-  FailureLog failures_;
-  FailureDetector detector_;
-  core::HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
-  ScriptStates scripts_{options_, out_, roster_, metrics_.stats()};
-  Checkpointer checkpointer_;
-  Admission admission_;
-  DataSetAgreement data_set_{options_, out_, roster_, metrics_.stats()};
-  MainScriptRelay relay_{out_, roster_};
-  AuditRelay audits_{out_, roster_, metrics_.stats().pushes};
-  SlowdownWatch slowdown_{options_, roster_, strategy_, metrics_.stats()};
-  PartitionWatch partitions_{options_, out_, roster_, strategy_, metrics_.stats()};
+  SharedParts run_;
+  core::HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.stats};
+  AuditRelay audits_{run_.out, run_.roster, run_.stats.pushes};
+  SlowdownWatch slowdown_{run_.options, run_.roster, run_.strategy, run_.stats};
+  PartitionWatch partitions_{run_.options, run_.out, run_.roster, run_.strategy, run_.stats};
 
   std::optional<Restore> restore_;             // until new servers have a model to begin with
   std::optional<Startup> startup_;             // until training begins

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/base/check.h"
+
 namespace paceline::parameter_server {
 
 // ---- the servers ----
@@ -96,6 +98,29 @@ std::vector<protocol::Held> PushQueue::take_due() {
     return {};
   }
   return take_fitting(waiting_, [&](const protocol::Held& held) { return size_of(held); });
+}
+
+// Only a policy that allows merging decides several pushes together. It drops and cancels nothing.
+sync::Decision PushQueue::merge(std::span<const PolicyAnswer> answers) {
+  sync::Decision all = answers.front().decision;
+  for (const auto& [event, next] : answers.subspan(1)) {
+    PACELINE_CHECK(next.drop.empty() && next.cancel.empty(),
+                   "merged decisions only apply and release");
+    all.apply.insert(all.apply.end(), next.apply.begin(), next.apply.end());
+    all.release.insert(all.release.end(), next.release.begin(), next.release.end());
+  }
+  return all;
+}
+
+bool PushQueue::is_barrier(std::span<const PolicyAnswer> answers, const protocol::Decide& decide) {
+  const auto has_several_pushes = [](const auto& updates) {
+    return updates.size() > 1 || (updates.size() == 1 && updates.front().pushes.size() > 1);
+  };
+  const auto wants = [&](const PolicyAnswer& own) {
+    return has_several_pushes(own.decision.apply);
+  };
+  return has_several_pushes(decide.updates) &&
+         (answers.size() == 1 || std::ranges::any_of(answers, wants));
 }
 
 // A push that just misses an update waits for all of it. So waiting for that push costs less time

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <span>
 #include <vector>
 
 #include "paceline/parameter_server/coordinator/samples/assignment.h"
@@ -14,6 +15,12 @@
 // would queue at the servers, and further workers would only slow the run down. So they queue here
 // instead, and those that have waited become one update, as in a database's group commit (ADR 40).
 namespace paceline::parameter_server {
+
+// What the policy has decided after one event.
+struct PolicyAnswer {
+  sync::Event event;
+  sync::Decision decision;
+};
 
 // Keeps complete pushes from the policy while the servers are busy. To the rest of the coordinator,
 // such a push is still on its way.
@@ -56,6 +63,10 @@ class PushQueue {
   // Returns the pushes that the policy should decide now, which are all still pending. If some must
   // wait, it returns none, and sets the timer Update.
   std::vector<protocol::Held> take_due();
+  // Returns the policy's decisions about those pushes as one.
+  static sync::Decision merge(std::span<const PolicyAnswer> answers);
+  // Whether `decide` has several pushes because the policy wanted that, and not only by merging.
+  static bool is_barrier(std::span<const PolicyAnswer> answers, const protocol::Decide& decide);
   // Takes the first push out of `pushes`, and all others that fit into the same update.
   std::vector<PendingPush> take_one_step(std::vector<PendingPush>& pushes) const;
 

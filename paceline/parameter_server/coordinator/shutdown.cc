@@ -7,14 +7,15 @@
 
 namespace paceline::parameter_server {
 
-Shutdown::Shutdown(Parts parts, core::Stop reason, std::optional<core::Stop> requested)
-    : options_(parts.options),
-      out_(parts.out),
-      roster_(parts.roster),
-      training_(parts.training),
-      evaluations_(parts.evaluations),
-      checkpointer_(parts.checkpointer),
-      stats_(parts.stats),
+Shutdown::Shutdown(SharedParts& run, Publisher& publisher, core::Stop reason,
+                   std::optional<core::Stop> requested)
+    : options_(run.options),
+      out_(run.out),
+      roster_(run.roster),
+      publisher_(publisher),
+      evaluations_(run.evaluations),
+      checkpointer_(run.checkpointer),
+      stats_(run.stats),
       reason_(std::move(reason)),
       requested_(std::move(requested)),
       since_(out_.now()),
@@ -56,7 +57,7 @@ bool Shutdown::is_evaluated() const {
 void Shutdown::ask_for_evaluation() {
   if (const auto open = evaluations_.make_last(*stats_.model.saved))
     return out_.send(kEvaluator, *open);
-  if (roster_.evaluator().in && !is_evaluated()) training_.evaluate_last();
+  if (roster_.evaluator().in && !is_evaluated()) publisher_.evaluate_last();
 }
 
 // The accuracy that the run reports must belong to the saved model. So the run waits as long as the

@@ -3,7 +3,7 @@
 #include <optional>
 
 #include "paceline/core/failures.h"
-#include "paceline/parameter_server/coordinator/training.h"
+#include "paceline/parameter_server/coordinator/publisher.h"
 
 namespace paceline::parameter_server {
 
@@ -13,20 +13,12 @@ namespace paceline::parameter_server {
 // Invariant: the run stops with its model written, unless a server is lost or the user insists.
 class Shutdown {
  public:
-  struct Parts {
-    const CoordinatorOptions& options;
-    core::Outbox& out;
-    Roster& roster;
-    Training& training;
-    Evaluations& evaluations;
-    Checkpointer& checkpointer;
-    core::RunStats& stats;
-  };
   // reason: why training has ended. requested: a stop that the user or the agent has asked for.
-  Shutdown(Parts parts, core::Stop reason, std::optional<core::Stop> requested);
+  Shutdown(SharedParts& run, Publisher& publisher, core::Stop reason,
+           std::optional<core::Stop> requested);
 
   // Asks the servers for the model. Call it again if a shard was lost on the way.
-  void collect() { training_.request_checkpoint(); }
+  void collect() { publisher_.request_checkpoint(); }
   void save(core::Checkpoint model);
   bool has_model() const { return has_model_; }  // From then on the run needs no server.
 
@@ -45,7 +37,7 @@ class Shutdown {
   const CoordinatorOptions& options_;
   core::Outbox& out_;
   Roster& roster_;
-  Training& training_;
+  Publisher& publisher_;
   Evaluations& evaluations_;
   Checkpointer& checkpointer_;
   core::RunStats& stats_;

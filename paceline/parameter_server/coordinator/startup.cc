@@ -33,15 +33,15 @@ bool has_workers_for_code(const Strategy& strategy, const Roster& roster) {
 
 }  // namespace
 
-Startup::Startup(Parts parts)
-    : options_(parts.options),
-      out_(parts.out),
-      roster_(parts.roster),
-      strategy_(parts.strategy),
-      admission_(parts.admission),
-      metrics_(parts.metrics),
-      failures_(parts.failures),
-      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, parts.log, metrics_}) {}
+Startup::Startup(SharedParts& run)
+    : options_(run.options),
+      out_(run.out),
+      roster_(run.roster),
+      strategy_(run.strategy),
+      admission_(run.admission),
+      metrics_(run.metrics),
+      failures_(run.failures),
+      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, run.log, metrics_}) {}
 
 void Startup::start() {
   waits_since_ = out_.now();

@@ -5,9 +5,8 @@
 
 #include "paceline/core/quorum.h"
 #include "paceline/core/rejoin_wait.h"
-#include "paceline/parameter_server/coordinator/membership/admission.h"
-#include "paceline/parameter_server/coordinator/membership/failure_log.h"
 #include "paceline/parameter_server/coordinator/recovery.h"
+#include "paceline/parameter_server/coordinator/shared_parts.h"
 
 namespace paceline::parameter_server {
 
@@ -18,20 +17,10 @@ namespace paceline::parameter_server {
 // wait for other machines has the limits of options.quorum, or options.timeouts.rejoin.
 class Startup {
  public:
-  struct Parts {
-    CoordinatorOptions& options;  // The servers may make its checkpoint needless.
-    core::Outbox& out;
-    Roster& roster;
-    Strategy& strategy;
-    DecisionLog& log;
-    Admission& admission;
-    Metrics& metrics;
-    FailureLog& failures;
-  };
   struct Waiting {};
   using Outcome = std::variant<Waiting, RunState, core::Stop>;
 
-  explicit Startup(Parts parts);
+  explicit Startup(SharedParts& run);
   void start();
 
   Recovery& recovery() { return recovery_; }
@@ -64,7 +53,7 @@ class Startup {
   void stop_awaiting_other_hosts();
   core::Stop give_up() const;
 
-  CoordinatorOptions& options_;
+  CoordinatorOptions& options_;  // The servers may make its checkpoint needless.
   core::Outbox& out_;
   Roster& roster_;
   Strategy& strategy_;
