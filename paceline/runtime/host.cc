@@ -10,7 +10,6 @@
 
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
-#include "paceline/base/wait.h"
 #include "paceline/cluster/agent.h"
 #include "paceline/cluster/best_model_search.h"
 #include "paceline/cluster/hosts.h"
@@ -18,12 +17,13 @@
 #include "paceline/os/machine.h"
 #include "paceline/os/output.h"
 #include "paceline/os/self.h"
-#include "paceline/runtime/checkpoint_transfer.h"
+#include "paceline/runtime/checkpoint_fetch.h"
 #include "paceline/runtime/children.h"
 #include "paceline/runtime/commands.h"
 #include "paceline/runtime/fetcher.h"
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/host_files.h"
+#include "paceline/runtime/host_status.h"
 #include "paceline/runtime/membership.h"
 #include "paceline/runtime/refusals.h"
 #include "paceline/runtime/request_handler.h"
@@ -35,10 +35,7 @@ namespace paceline::runtime {
 namespace {
 
 constexpr Duration kLookAround = std::chrono::milliseconds(200);
-constexpr Duration kOutdatedEvery = std::chrono::seconds(1);
-constexpr Duration kMinSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
-constexpr Duration kLookAtLogs = std::chrono::seconds(10);
-constexpr Duration kPieceTimeout = std::chrono::seconds(60);      // for one piece of a checkpoint
+constexpr Duration kMinSleep = std::chrono::milliseconds(1);      // Less is noise of the clocks.
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
 
 cluster::Signalled input_of(os::StopSignal signal) {
@@ -63,34 +60,18 @@ cluster::Options options_of_agent(const HostOptions& host, const net::Identity& 
   return options;
 }
 
-std::string process_list(const std::vector<Children::Listed>& children, std::int64_t epoch) {
-  const auto list = monitoring::list_of(children, [](const auto& child) -> monitoring::Json {
-    return {{"role", to_string(child.node.role)}, {"rank", child.node.index}, {"pid", child.pid}};
-  });
-  return monitoring::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
-}
-
-// What the run's coordinators have reported last, on whichever host.
-struct Progress {
-  std::shared_ptr<const core::RunStats> stats;
-  monitoring::Frame frame;
-  std::optional<double> setup_seconds;
-  Time framed{};     // Arrival of `frame`.
-  Duration pause{};  // Extra delay of the next frame, which spares a slow link.
-};
-
 // A Host feeds an Agent, and carries out its outputs. It decides nothing about the run.
 //
 // Invariant: its thread waits only in Children::wait(), because the agent's heartbeats and the
-// coordinator's lease depend on it. RequestHandler, Fetcher, HostFiles and the fetch of a
-// checkpoint do the slow work on their threads.
+// coordinator's lease depend on it. RequestHandler, Fetcher, HostFiles and CheckpointFetch do the
+// slow work on their threads.
 class Host {
  public:
   Host(const HostOptions& options, Membership membership, os::Signals& signals);
   HostResult run();
 
  private:
-  Time now() const { return std::chrono::steady_clock::now() - options_.began; }
+  Time now() const { return options_.now(); }
   std::int64_t epoch() const { return Duration(options_.began.time_since_epoch()).count(); }
   // The coordinator may wake before the agent, so it gets a lease on a clock that never sleeps.
   Time with_sleep(Time lease) const {
@@ -119,13 +100,7 @@ class Host {
   void feed(const cluster::Input& input);
   void read_inbox();
   void take(Children::News news);
-  void take(Fetcher::News news);
-  void take(std::shared_ptr<const core::RunStats> stats);
-  void show(monitoring::Frame frame);
-  std::optional<monitoring::Outdated> judge_status() const;
-  void watch_status();
   void follow_the_map();
-  void write_map();
   Status write_access();
   void keep_house();
 
@@ -144,7 +119,10 @@ class Host {
     notice(cat(is_loss ? "warning: " : "", notify.text), notify.topic);
   }
   void carry_out(const cluster::Reply& reply);
-  void carry_out(const cluster::FetchCheckpoint& fetch);
+  void carry_out(const cluster::FetchCheckpoint& fetch) {
+    checkpoint_fetch_.start(fetch, agent_.latest_map().find(fetch.from),
+                            view_.address_of(fetch.from));
+  }
   void carry_out(const cluster::Exit& exit) { exit_ = exit; }
 
   void show_exit();
@@ -162,23 +140,18 @@ class Host {
   Children children_;
   cluster::Agent agent_;
   View view_;  // With the committed map.
-  Progress progress_;
   Refusals refusals_;
   ScriptFailures script_failures_;
   std::map<std::uint64_t, RequestHandler::OnReply> asked_;
   std::uint64_t requests_ = 0;
-  std::string listed_;                 // Content of processes.json.
   Duration slept_ = os::time_slept();  // As far as the agent knows.
   Time looked_around_{};
-  Time outdated_shown_{};
-  bool is_map_written_ = true;
-  Time map_due_{};  // Earliest time to write map.json again.
   Time signalled_ = -kSameSignal;
   std::optional<cluster::Exit> exit_;
   RequestHandler handler_;
+  HostStatus status_{options_, agent_, view_, handler_};
   Fetcher fetcher_;
-  CheckpointReceiver checkpoints_{checkpoint_places(), options_.config.run.checkpoints};
-  std::jthread checkpoint_fetch_;  // Owns `checkpoints_`.
+  CheckpointFetch checkpoint_fetch_{options_, port(), checkpoint_places()};
 };
 
 Host::Host(const HostOptions& options, Membership membership, os::Signals& signals)
@@ -205,7 +178,7 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
                {.history = options.admission.has_value(), .batching = options.config.is_script()},
                [this](Fetcher::News news) {
                  port().inbox().post(
-                     [this, news = std::move(news)]() mutable { take(std::move(news)); });
+                     [this, news = std::move(news)]() mutable { status_.take(std::move(news)); });
                }) {}
 
 RequestHandler::Options Host::handler_options() {
@@ -242,10 +215,10 @@ HostResult Host::run() {
              .why_no_model = "training had not begun"};
   }
   files_.write_soon("map.json", view_.map_json().dump(1) + "\n");
-  fetcher_.see(view_, progress_.frame);
+  fetcher_.see(view_, status_.frame());
   feed(cluster::Tick{});
   while (!exit_) turn();
-  write_map();
+  files_.write_map(view_, now(), /*is_last=*/true);
   const auto ended = std::chrono::steady_clock::now();
   show_exit();
   end_children();
@@ -304,10 +277,10 @@ void Host::take(Children::News news) {
   const bool is_current = view_.map->leader == view_.self;
   if (const auto* said = std::get_if<cluster::Event>(&event)) {
     if (const auto* stats = std::get_if<cluster::Stats>(said); stats && is_current)
-      take(stats->stats);
+      status_.take(stats->stats);
     feed(cluster::ChildSaid{news.child, *said});
   } else if (const auto* made = std::get_if<NewFrame>(&event)) {
-    if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
+    if (auto frame = parse_frame(made->json); frame && is_current) status_.show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // The coordinator's own host has shown its warnings already.
     if ((!told->is_relayed || !is_current) && !refusals_.are_quoted_in(told->text)) notice(*told);
@@ -325,81 +298,6 @@ void Host::take(Children::News news) {
   }
 }
 
-void Host::take(Fetcher::News news) {
-  if (view_.map->leader == view_.self) return;
-  if (!news.history.is_null() && options_.on_history) {
-    options_.on_history(news.history);
-    const monitoring::Json& newest = monitoring::field(news.history, "newest_frame");
-    progress_.frame.began = monitoring::number(newest, "began").value_or(0);
-    progress_.frame.seconds = monitoring::number(newest, "seconds").value_or(0);
-  }
-  if (news.stats)
-    take(std::make_shared<const core::RunStats>(in_own_time(std::move(*news.stats), now())));
-  const monitoring::Frame known{progress_.frame.began, progress_.frame.seconds};
-  std::vector<monitoring::Frame> fresh;
-  for (monitoring::Frame& frame : news.frames) {
-    // The history has the curves up to its newest frame.
-    const bool is_old =
-        frame.began == known.began ? frame.seconds <= known.seconds : frame.began == 0;
-    if (known.began == 0 || !is_old) {
-      fresh.push_back(std::move(frame));
-    } else if (&frame == &news.frames.back()) {  // A new leader's clock may be behind.
-      fresh.push_back({frame.began, frame.seconds, std::move(frame.status)});
-    }
-  }
-  for (monitoring::Frame& frame : merge_frames(std::move(fresh))) show(std::move(frame));
-  if (news.frames.empty()) return;
-  progress_.pause = news.delay;
-  if (options_.on_pause) options_.on_pause(news.delay);
-}
-
-void Host::take(std::shared_ptr<const core::RunStats> stats) {
-  if (stats->training && !progress_.setup_seconds) {
-    progress_.setup_seconds = std::max(0.0, to_seconds(stats->started));
-  }
-  progress_.stats = stats;
-  handler_.see(std::move(stats));
-}
-
-void Host::show(monitoring::Frame frame) {
-  progress_.frame = {frame.began, frame.seconds, view_.with_hosts(frame.status)};
-  progress_.framed = now();
-  progress_.pause = {};
-  watch_status();
-  handler_.see(frame);
-  frame.status = view_.complete(std::move(frame.status));
-  if (options_.on_frame) options_.on_frame(frame);
-}
-
-// A coordinator without a lease still makes frames, so their age alone does not tell.
-std::optional<monitoring::Outdated> Host::judge_status() const {
-  if (view_.map->ended) return std::nullopt;
-  const double since = view_.outdated ? view_.outdated->since : progress_.frame.seconds;
-  const double age = to_seconds(now() - progress_.framed);
-  if (!agent_.has_majority()) return view_.describe_wait(since, age);
-  const std::string phase = monitoring::text(progress_.frame.status, "phase");
-  const bool expects_frames = !phase.empty() && phase != "starting" && phase != "done";
-  const bool is_silent = age > monitoring::kMaxStatusSeconds + to_seconds(progress_.pause);
-  return expects_frames && is_silent ? std::optional(monitoring::silence_since(since, age))
-                                     : std::nullopt;
-}
-
-// While the status is outdated, this host repeats the last frame with that mark.
-void Host::watch_status() {
-  const bool has_changed = view_.outage != agent_.outage();
-  if (has_changed) view_.outage = agent_.outage();
-  std::optional<monitoring::Outdated> outdated = judge_status();
-  if (!has_changed && outdated.has_value() == view_.outdated.has_value() &&
-      (!outdated || now() - outdated_shown_ < kOutdatedEvery))
-    return;
-  view_.outdated = std::move(outdated);
-  outdated_shown_ = now();
-  handler_.see(view_);
-  const monitoring::Frame& last = progress_.frame;
-  if (view_.outdated && !last.status.is_null() && options_.on_frame)
-    options_.on_frame({last.began, last.seconds, view_.complete(last.status)});
-}
-
 // ---- what follows from the map ----
 
 void Host::follow_the_map() {
@@ -412,9 +310,9 @@ void Host::follow_the_map() {
   handler_.see(view_);
   if (!is_new) return;
   const cluster::ClusterMap& map = *view_.map;
-  fetcher_.see(view_, progress_.frame);
-  is_map_written_ = false;
-  write_map();
+  fetcher_.see(view_, status_.frame());
+  files_.map_changed();
+  files_.write_map(view_, now(), exit_.has_value());
   if (const auto coordinator = children_.find(kCoordinator);
       coordinator && map.hosts != before.map->hosts) {
     children_.tell(*coordinator, view_.names());
@@ -423,16 +321,6 @@ void Host::follow_the_map() {
   const bool has_new_token = map.token != before.map->token;
   if (has_new_token || map.leader != before.map->leader) (void)write_access();
   if (has_new_token && (membership_.owner || view_.leads())) (void)announce();
-}
-
-// Each join changes the map twice, and each host would write all versions of it. So a large run
-// leaves a pause between two writes.
-void Host::write_map() {
-  constexpr std::size_t kHostsPerSecondOfPause = 16;
-  if (is_map_written_ || (now() < map_due_ && !exit_)) return;
-  files_.write_soon("map.json", monitoring::json_line(view_.map_json()) + "\n");
-  is_map_written_ = true;
-  map_due_ = now() + std::chrono::seconds(view_.map->hosts.size() / kHostsPerSecondOfPause);
 }
 
 // Commands on a host without a port go to the leader.
@@ -458,10 +346,10 @@ Status Host::announce() {
 
 void Host::keep_house() {
   follow_the_map();
-  watch_status();
-  write_map();
+  status_.watch();
+  files_.write_map(view_, now(), exit_.has_value());
   if (options_.is_watched && options_.is_watched()) fetcher_.watch_all_workers();
-  const Time before = std::exchange(looked_around_, now());
+  looked_around_ = now();
   if (options_.supervisor != 0 && os::parent_process() != options_.supervisor && !exit_) {
     // A coordinator that sees its input close ends the run, and the other hosts should go on.
     const auto coordinator = children_.find(kCoordinator);
@@ -473,31 +361,19 @@ void Host::keep_house() {
   }
   if (const std::string news = files_.watch(); !news.empty()) {
     notice(news);
-    if (!listed_.empty()) files_.write_soon("processes.json", listed_);
+    files_.write_processes();
     const auto coordinator = children_.find(kCoordinator);
     const bool trains =
-        progress_.stats && progress_.stats->phase == core::Phase::Training && !view_.map->stopping;
+        status_.stats() && status_.stats()->phase == core::Phase::Training && !view_.map->stopping;
     if (coordinator && trains && store::newest_checkpoint(files_.folder().checkpoints()).empty()) {
       children_.tell(*coordinator, core::SaveNow{});
     }
   }
   if (!view_.map->stopping && !exit_) {
-    const bool is_training = progress_.stats && progress_.stats->training;
+    const bool is_training = status_.stats() && status_.stats()->training;
     for (const std::string& line : refusals_.take_due(now(), is_training)) notice(line);
   }
-  const std::vector<Children::Listed> children = children_.list();
-  // Whoever waits for the file expects the workers in it, and they start after the coordinator.
-  const bool has_begun = !listed_.empty() || std::ranges::any_of(children, [](const auto& child) {
-    return child.node.role == Role::Worker;
-  });
-  if (std::string list = process_list(children, epoch());
-      has_begun && list != listed_ && !children.empty()) {
-    files_.write_soon("processes.json", listed_ = std::move(list));
-  }
-  if (before / kLookAtLogs == looked_around_ / kLookAtLogs) return;
-  std::vector<std::filesystem::path> logs;
-  for (const Children::Listed& child : children) logs.push_back(children_.log_of(child.node));
-  files_.shorten_soon(std::move(logs));
+  files_.follow(children_, epoch(), looked_around_);
 }
 
 // ---- outputs ----
@@ -537,9 +413,9 @@ void Host::carry_out(const cluster::Spawn& spawn) {
   if (spawn.node == kCoordinator) {
     job.start = spawn.coordinator;
     job.start.lease = with_sleep(job.start.lease);
-    if (progress_.stats) job.before = *progress_.stats;
-    if (!progress_.frame.status.is_null())
-      job.frame = monitoring::json_line(monitoring::to_json(progress_.frame));
+    if (status_.stats()) job.before = *status_.stats();
+    if (!status_.frame().status.is_null())
+      job.frame = monitoring::json_line(monitoring::to_json(status_.frame()));
     job.names = view_.names();
   }
   // A script that has run out of memory reads its new limit from the status.
@@ -565,31 +441,6 @@ void Host::carry_out(const cluster::Reply& reply) {
   if (const auto asked = asked_.extract(reply.id)) asked.mapped()(reply);
 }
 
-// The new thread stops an earlier fetch, and waits for it.
-void Host::carry_out(const cluster::FetchCheckpoint& fetch) {
-  const cluster::Host* const host = agent_.latest_map().find(fetch.from);
-  const net::Credentials credentials{.identity = port().identity(),
-                                     .peer_key = host != nullptr ? host->offer.key : ""};
-  auto work = [this, fetch, credentials, address = view_.address_of(fetch.from),
-               offered = host != nullptr ? host->offer.checkpoint : core::SavedProgress{},
-               earlier = std::move(checkpoint_fetch_)](const std::stop_token& stop) mutable {
-    earlier = {};
-    const auto ask = [&](const AskCheckpoint& piece) {
-      return net::request(address, credentials, to_text(piece), kPieceTimeout, stop);
-    };
-    const CheckpointLink link{ask, [this] { return now(); },
-                              [&](Duration time) { pause_for(time, stop); }};
-    cluster::CheckpointFetched fetched{fetch, checkpoints_.fetch(fetch, offered, link)};
-    if (!stop.stop_requested()) port().inbox().post(cluster::Input(std::move(fetched)));
-  };
-  try {
-    os::without_signals([&] { checkpoint_fetch_ = std::jthread(std::move(work)); });
-  } catch (const std::system_error& error) {
-    port().inbox().post(cluster::Input(cluster::CheckpointFetched{
-        fetch, fail(Code::Unavailable, cat("cannot start a thread: ", error.what()))}));
-  }
-}
-
 // ---- the end ----
 
 // A coordinator's last frame does not say whether the run has succeeded. A host that leaves a run
@@ -608,7 +459,7 @@ void Host::show_exit() {
                             map.host_of(worker_node({map.main_worker})) != view_.self;
   view_.failure = exit_->error ? exit_->error->what : script_failures_.last();
   handler_.see(view_);
-  if (!progress_.frame.status.is_null()) show(progress_.frame);
+  if (!status_.frame().status.is_null()) status_.show(status_.frame());
 }
 
 // The other scripts may have raised an exception while the agent's last children ended.
@@ -690,7 +541,7 @@ HostResult Host::result() {
   const cluster::Host* const self = view_.map->find(view_.self);
   const bool has_left = self != nullptr && self->presence == cluster::Presence::Leaving;
   const bool has_led = exit_->has_led || (membership_.owner && !has_left);
-  checkpoint_fetch_ = {};  // It writes into the same folder.
+  checkpoint_fetch_.stop();  // It writes into the same folder.
   // Only a complete run is certain to have saved a newer model than this host's workers had.
   const std::optional<cluster::RunEnd>& end = agent_.latest_map().ended;
   if (files_.has_model() || (end && end->exit_code == ExitCode::Ok)) {
@@ -710,16 +561,16 @@ HostResult Host::result() {
   if (exit_->revokes_final) files_.revoke_final();
   HostFiles::Found found = files_.look_for_the_model(exit_->why_no_model);
   const cluster::ClusterMap& map = *view_.map;
-  HostResult result{.stats = progress_.stats ? *progress_.stats : core::RunStats{},
+  HostResult result{.stats = status_.stats() ? *status_.stats() : core::RunStats{},
                     .exit_code = exit_->exit_code,
-                    .setup_seconds = progress_.setup_seconds,
+                    .setup_seconds = status_.setup_seconds(),
                     .error = exit_->error,
                     .saved = std::move(found.saved),
                     .folder = {folder.path},
                     .servers = map.engine == core::Engine::ParameterServer
                                    ? static_cast<std::uint32_t>(map.shards.size())
                                    : 0,
-                    .status = progress_.frame.status,
+                    .status = status_.frame().status,
                     .has_led = has_led,
                     .has_finished = exit_->has_finished,
                     .is_script_cut_short = exit_->is_script_cut_short,

@@ -60,6 +60,8 @@ struct HostOptions {
   // after the token has changed. The most likely address comes first. If the port is open on all
   // network interfaces, the last address is the loopback. An error of the first call ends the run.
   std::function<Status(const std::vector<net::JoinToken>&)> on_invitation = {};
+
+  Time now() const { return std::chrono::steady_clock::now() - began; }
 };
 
 struct HostResult {

@@ -35,6 +35,13 @@ std::uint64_t shorten(const std::filesystem::path& path) {
   return lines;
 }
 
+std::string process_list(const std::vector<Children::Listed>& children, std::int64_t epoch) {
+  const auto list = monitoring::list_of(children, [](const auto& child) -> monitoring::Json {
+    return {{"role", to_string(child.node.role)}, {"rank", child.node.index}, {"pid", child.pid}};
+  });
+  return monitoring::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
+}
+
 }  // namespace
 
 Status HostFiles::write_access(const net::JoinToken& key, const std::string& outside) {
@@ -72,6 +79,36 @@ void HostFiles::shorten_soon(std::vector<std::filesystem::path> logs) {
   thread_.submit([this, logs = std::move(logs)] {
     for (const std::filesystem::path& log : logs) log_lines_left_out_ += shorten(log);
   });
+}
+
+// Each join changes the map twice, and each host would write all versions of it. So a large run
+// leaves a pause between two writes.
+void HostFiles::write_map(const View& view, Time now, bool is_last) {
+  constexpr std::size_t kHostsPerSecondOfPause = 16;
+  if (is_map_written_ || (now < map_due_ && !is_last)) return;
+  write_soon("map.json", monitoring::json_line(view.map_json()) + "\n");
+  is_map_written_ = true;
+  map_due_ = now + std::chrono::seconds(view.map->hosts.size() / kHostsPerSecondOfPause);
+}
+
+void HostFiles::follow(const Children& children, std::int64_t epoch, Time now) {
+  constexpr Duration kLookAtLogs = std::chrono::seconds(10);
+  const std::vector<Children::Listed> all = children.list();
+  // Whoever waits for the file expects the workers in it, and they start after the coordinator.
+  const auto is_worker = [](const auto& child) { return child.node.role == Role::Worker; };
+  const bool has_begun = !listed_.empty() || std::ranges::any_of(all, is_worker);
+  if (std::string list = process_list(all, epoch); has_begun && list != listed_ && !all.empty()) {
+    listed_ = std::move(list);
+    write_processes();
+  }
+  if (std::exchange(followed_, now) / kLookAtLogs == now / kLookAtLogs) return;
+  std::vector<std::filesystem::path> logs;
+  for (const Children::Listed& child : all) logs.push_back(children.log_of(child.node));
+  shorten_soon(std::move(logs));
+}
+
+void HostFiles::write_processes() {
+  if (!listed_.empty()) write_soon("processes.json", listed_);
 }
 
 // The run may last long after it has saved, and somebody may delete its folder meanwhile.

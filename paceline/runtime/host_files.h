@@ -8,8 +8,10 @@
 #include <vector>
 
 #include "paceline/base/mutex.h"
+#include "paceline/runtime/children.h"
 #include "paceline/runtime/compute.h"
 #include "paceline/runtime/control.h"
+#include "paceline/runtime/view.h"
 #include "paceline/store/folder_keeper.h"
 
 namespace paceline::runtime {
@@ -33,6 +35,11 @@ class HostFiles {
   void write_soon(const std::string& name, std::string content) PACELINE_EXCLUDES(mutex_);
   // Takes the middle out of the logs that have grown too long.
   void shorten_soon(std::vector<std::filesystem::path> logs);
+  void map_changed() { is_map_written_ = false; }
+  void write_map(const View& view, Time now, bool is_last);  // If it has changed, and is due.
+  // Keeps processes.json up to date, and the children's logs short. See Job::epoch.
+  void follow(const Children& children, std::int64_t epoch, Time now);
+  void write_processes();  // Call it when the folder was replaced.
   void flush() { thread_.flush(std::chrono::seconds(10)); }
 
   void note(store::SavedFiles saved);  // Records a coordinator's report.
@@ -48,6 +55,10 @@ class HostFiles {
  private:
   store::FolderKeeper keeper_;
   store::SavedFiles saved_;
+  bool is_map_written_ = true;
+  Time map_due_{};      // Earliest time to write map.json again.
+  std::string listed_;  // Content of processes.json.
+  Time followed_{};
   std::atomic<std::uint64_t> log_lines_left_out_ = 0;
   Mutex mutex_;
   std::map<std::filesystem::path, std::string> unwritten_ PACELINE_GUARDED_BY(mutex_);
