@@ -52,8 +52,8 @@ core::GradientComputed encode_mean(const core::Compute& push, const core::Gradie
 // Makes `pass` describe the mean of itself and the earlier passes.
 void include_earlier(core::GradientComputed& pass, const core::GradientComputed& earlier) {
   const double total = weight_of(earlier) + weight_of(pass);
-  const auto mean_of = [share = total > 0 ? weight_of(earlier) / total : 0](
-                           double old, double own) { return share * old + (1 - share) * own; };
+  const double share = total > 0 ? weight_of(earlier) / total : 0;
+  const auto mean_of = [=](double old, double own) { return share * old + (1 - share) * own; };
   protocol::Reduction& reduction = pass.reduction;
   pass.loss = static_cast<float>(mean_of(static_cast<double>(earlier.loss.value_or(0)),
                                          static_cast<double>(pass.loss.value_or(0))));
@@ -62,7 +62,7 @@ void include_earlier(core::GradientComputed& pass, const core::GradientComputed&
   if (reduction.weight) reduction.weight = total;
   reduction.max_norm = std::max(reduction.max_norm, earlier.reduction.max_norm);
   reduction.max_value = std::max(reduction.max_value, earlier.reduction.max_value);
-  merge_hyperparameters(pass.hyperparameters, earlier.hyperparameters);
+  merge_hyperparameters(pass.hyperparameters, earlier.hyperparameters, share);
   pass.samples += earlier.samples;
   pass.took += earlier.took;
 }

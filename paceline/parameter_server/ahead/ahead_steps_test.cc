@@ -22,12 +22,13 @@ struct OneWeight final : Trainer {
     seen.push_back(parameters[0][0]);
     if (!next) return invalid("no gradient");
     gradient[0][0] = *next;
-    return BatchResult{.loss = *next, .reduction = {.weight = tokens}};
+    return BatchResult{.loss = *next, .hyperparameters = groups, .reduction = {.weight = tokens}};
   }
 
   TrainerInfo about;
   std::optional<float> next;
   std::optional<double> tokens;
+  std::vector<protocol::Hyperparameters> groups;
   std::vector<float> seen;
 };
 
@@ -77,6 +78,15 @@ TEST_F(AheadStepsTest, EachPassSeesThePulledWeightsAndAllGradientsThatTheyLack) 
   EXPECT_EQ(closed.earlier_weights, 5U);
   compute(1, 0);
   EXPECT_THAT(trainer.seen, ElementsAre(100, 99, 97, 44));
+}
+
+TEST_F(AheadStepsTest, APushHasTheMeanRateOfItsPasses) {
+  trainer.groups = {{1, to_protocol({})}};
+  compute(1, 1);
+  trainer.groups[0].rate = 0.5F;
+  compute(3, 1);
+  steps.release(weights(0, 6), terms);
+  EXPECT_EQ(close().hyperparameters.at(0).rate, 0.625F);
 }
 
 TEST_F(AheadStepsTest, StopsWhenMoreThanTheBoundIsMissing) {

@@ -194,12 +194,15 @@ protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
 }
 
 void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
-                           std::span<const protocol::Hyperparameters> other) {
+                           std::span<const protocol::Hyperparameters> other,
+                           std::optional<double> share) {
   for (std::size_t g = 0; g < other.size(); ++g) {
     if (g == chosen.size()) chosen.push_back(other[g]);
     std::vector<std::uint32_t> skipped;
     std::ranges::set_intersection(chosen[g].skipped, other[g].skipped, std::back_inserter(skipped));
-    if (other[g].rate > chosen[g].rate) chosen[g] = other[g];
+    const float rate = chosen[g].rate;
+    if (other[g].rate > rate) chosen[g] = other[g];
+    if (share) chosen[g].rate = std::lerp(rate, other[g].rate, static_cast<float>(*share));
     chosen[g].skipped = std::move(skipped);
   }
 }

@@ -34,11 +34,13 @@ class CodeLibrary;  // codes.h
 Error no_code_for_tables(const std::string& code);
 Error no_lossy_pushes();
 
-// Merges the hyperparameters of another gradient of the same update into `chosen`. All workers
-// follow one schedule. The highest learning rate counts, because a skipped step has a rate of 0. A
-// tensor stays skipped only if both gradients lack it.
+// Merges the hyperparameters of another gradient of the same update into `chosen`. That gradient
+// has `share` of the weight of both, and the learning rates get the same mean. Without a share the
+// highest rate counts, because a skipped step has a rate of 0. A tensor stays skipped only if both
+// gradients lack it.
 void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
-                           std::span<const protocol::Hyperparameters> other);
+                           std::span<const protocol::Hyperparameters> other,
+                           std::optional<double> share = {});
 
 // ---- the worker's side ----
 

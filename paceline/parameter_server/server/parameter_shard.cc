@@ -2,11 +2,60 @@
 
 #include <algorithm>
 #include <cmath>
+#include <set>
 #include <utility>
 
 #include "paceline/processing/residence.h"
 
 namespace paceline::parameter_server {
+namespace {
+
+// The pushes of an update may come from before and after a scheduler's change. The update gets the
+// mean of their learning rates, and each gradient counts by its own rate. So each push moves the
+// model as far as its own update would.
+struct Scheduled {
+  protocol::Update update;
+  std::vector<protocol::Hyperparameters> groups = {};
+};
+
+// A push has one weight for all groups. That is exact if a scheduler scales all their rates alike.
+void weigh_by_rates(protocol::Update& update, std::span<const HeldPush* const> pushes) {
+  std::set<double> rates;
+  std::vector<double> products;
+  for (std::size_t i = 0; i < pushes.size(); ++i) {
+    double rate = 0;
+    for (const auto& group : pushes[i]->hyperparameters) rate += std::abs(double{group.rate});
+    if (update.weights[i] > 0) rates.insert(rate);
+    products.push_back(rate * static_cast<double>(update.weights[i]));
+  }
+  if (rates.size() < 2) return;
+  const double largest = std::ranges::max(products);
+  update.largest = std::uint64_t{1} << 32U;
+  update.weight = 0;
+  for (std::size_t i = 0; i < pushes.size(); ++i) {
+    update.weights[i] = static_cast<std::uint64_t>(std::ldexp(products[i] / largest, 32));
+    update.weight += update.weights[i];
+  }
+}
+
+Scheduled follow_schedule(const protocol::Update& update, std::span<const HeldPush* const> pushes,
+                          bool has_code) {
+  Scheduled scheduled{update};
+  const bool has_weights = !has_code && update.weights.size() == pushes.size();
+  double total = 0;
+  for (std::size_t i = 0; i < pushes.size(); ++i) {
+    std::optional<double> share;
+    if (has_weights) {
+      total += static_cast<double>(update.weights[i]);
+      share = static_cast<double>(update.weights[i]) / std::max(total, 1.0);
+    }
+    merge_hyperparameters(scheduled.groups, pushes[i]->hyperparameters, share);
+  }
+  if (has_weights) weigh_by_rates(scheduled.update, pushes);
+  return scheduled;
+}
+
+}  // namespace
 
 Status ParameterShard::configure(const protocol::Configure& configure) {
   std::vector<optim::OptimizerConfig> configs;
@@ -18,6 +67,7 @@ Status ParameterShard::configure(const protocol::Configure& configure) {
   script_buffers_ = ScriptBuffers(configure.parts);
   if (parameters_.size() != configure.count) parameters_ = processor_->allocate(configure.count);
   dense_count_ = dense_count_of(configure);
+  has_code_ = !configure.coding.spec.empty();
   return {};
 }
 
@@ -46,7 +96,9 @@ Result<double> ParameterShard::squared_norm(const protocol::Update& update,
   const auto add = [&](std::size_t first, const optim::Mean& mean) {
     sum += optimizer_->squared_norm(first, mean);
   };
-  if (const Status merged = merger.merge(update, pushes, add); !merged) return fail(merged.error());
+  const Status merged =
+      merger.merge(follow_schedule(update, pushes, has_code_).update, pushes, add);
+  if (!merged) return fail(merged.error());
   return std::isfinite(sum) ? sum : protocol::kMaxSquaredNorm;
 }
 
@@ -59,17 +111,16 @@ Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update&
   if (update.restores) return restore();
   std::vector<std::uint64_t> rows;
   if (update.weight == 0) return rows;
-  std::vector<protocol::Hyperparameters> scheduled;
-  for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
+  const auto [weighed, groups] = follow_schedule(update, pushes, has_code_);
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   const bool has_values =
       script_buffers_.take(update, pushes, version, parameters_.span(), *processor_);
   optimizer_->begin(update.lr, has_values ? 0 : update.share, {share, rate, behind},
-                    for_optimizer(scheduled),
+                    for_optimizer(groups),
                     optim::Clipping::of(update.norm.value_or(0), update.norm ? update.max_norm : 0,
                                         update.max_value));
   const MutablePayload copy = will_be_sent ? pool_->take(dense().size_bytes()) : MutablePayload();
-  Status merged = merger.merge(update, pushes, [&](std::size_t first, const optim::Mean& mean) {
+  Status merged = merger.merge(weighed, pushes, [&](std::size_t first, const optim::Mean& mean) {
     const auto moved = parameters_.span().subspan(first, mean.size());
     const bool is_row = first >= dense_count_;
     if (is_row) {

@@ -57,6 +57,8 @@ class ParameterShard {
   processing::Processor* processor_;
   processing::Vector parameters_;
   std::size_t dense_count_ = 0;
+  // Under a code all pushes belong to one batch, and the result must not depend on who is late.
+  bool has_code_ = false;
   std::optional<optim::ShardOptimizer> optimizer_;
   ScriptBuffers script_buffers_;
   CalmCopy calm_;

@@ -79,6 +79,25 @@ TEST_F(ServerTest, HoldsAPushReportsItAndAppliesItWhenTold) {
   EXPECT_EQ(server_.held(), 0U);
 }
 
+TEST_F(ServerTest, EachPushOfAnUpdateMovesTheModelByItsOwnRate) {
+  const auto give_at = [&](const PushId& push, float rate, const std::vector<float>& gradient) {
+    const protocol::OptimizerConfig sgd{.name = "sgd", .beta1 = 0.9, .beta2 = 0.999, .eps = 1e-8};
+    const protocol::Push head{.push = push, .samples = 8, .hyperparameters = {{rate, sgd}}};
+    step(from(worker_node(push.worker), head, payload_of(gradient)));
+  };
+  begin({id(0, 0), id(1, 0), id(2, 0)});
+  give_at(id(0, 0), 1, {4, 0});
+  give_at(id(1, 0), 0.125F, {0, 4});
+  give_at(id(2, 0), 0, {0, 0});  // The script has skipped this step.
+  protocol::Update merged = update({id(0, 0), id(1, 0), id(2, 0)}, 1);
+  merged.weights = {8, 24, 0};
+  merged.weight = 32;
+  merged.largest = 24;
+  decide({.updates = {merged}});
+  EXPECT_NEAR(parameters()[0], 1 - 0.25 * 1 * 4, 1e-6);
+  EXPECT_NEAR(parameters()[1], 2 - 0.75 * 0.125 * 4, 1e-6);
+}
+
 TEST_F(ServerTest, ClipsAMeanOnlyWhenItKnowsTheNormOverAllShards) {
   begin({id(0, 0), id(1, 0)});
   give(id(0, 0), {6, 0});
