@@ -5,6 +5,7 @@
 #include <limits>
 
 #include "paceline/base/finite.h"
+#include "paceline/parameter_server/quantization/norm_bound.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -16,6 +17,16 @@ constexpr double kOverflowNorm = std::numeric_limits<float>::max();
 constexpr double kMaxNormRatio = 100;
 constexpr double kMinStatedNorm = 1;
 
+Status check_squares(const optim::Squares& squares, double stated_norm, BufferContent buffers) {
+  const double norm = std::sqrt(squares.trained);
+  if (!std::isfinite(norm) ||
+      (buffers == BufferContent::Differences && !std::isfinite(squares.others)))
+    return fail(Code::Corruption, "its values are not finite");
+  const double limit = kMaxNormRatio * std::max(stated_norm, kMinStatedNorm);
+  if (norm <= limit || stated_norm >= kOverflowNorm) return {};
+  return fail(Code::Corruption, "its values are far larger than its stated norm");
+}
+
 }  // namespace
 
 double norm_of_payloads(std::span<const core::PushPart> parts) {
@@ -26,14 +37,17 @@ double norm_of_payloads(std::span<const core::PushPart> parts) {
 
 Status check_values(processing::Processor& processor, const optim::Mean& values,
                     std::span<const ShardPart> parts, double stated_norm, BufferContent buffers) {
-  const optim::Squares squares = optim::measure(processor, values, parts);
-  const double norm = std::sqrt(squares.trained);
-  if (!std::isfinite(norm) ||
-      (buffers == BufferContent::Differences && !std::isfinite(squares.others)))
-    return fail(Code::Corruption, "its values are not finite");
-  const double limit = kMaxNormRatio * std::max(stated_norm, kMinStatedNorm);
-  if (norm <= limit || stated_norm >= kOverflowNorm) return {};
-  return fail(Code::Corruption, "its values are far larger than its stated norm");
+  return check_squares(optim::measure(processor, values, parts), stated_norm, buffers);
+}
+
+Status check_values(processing::Processor& processor, const DenseValues& values,
+                    std::span<const ShardPart> parts, double stated_norm, BufferContent buffers) {
+  if (!values.pieces.empty()) {
+    optim::Squares bound = bound_squares(values);
+    if (parts.empty()) bound.trained += bound.others;
+    if (check_squares(bound, stated_norm, buffers)) return {};
+  }
+  return check_values(processor, values.alone(), parts, stated_norm, buffers);
 }
 
 }  // namespace paceline::parameter_server

@@ -6,10 +6,10 @@
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/core/io.h"
-#include "paceline/optim/mean.h"
+#include "paceline/parameter_server/push/dense_values.h"
 
 // A worker checks its gradient before it encodes it, but bad memory can change the bytes after
-// that. So each server checks the values that it has decoded.
+// that. So each server checks the values as it would decode them.
 //
 // A healthy worker passes this check even if training diverges. It sends no gradient that is not
 // finite, and it states the true norm of a huge one. A push that fails is therefore the fault of
@@ -28,5 +28,9 @@ enum class BufferContent : std::uint8_t { Differences, Values };
 Status check_values(processing::Processor& processor, const optim::Mean& values,
                     std::span<const ShardPart> parts, double stated_norm,
                     BufferContent buffers = BufferContent::Differences);
+// The same for a push. It decodes a compressed one, which lies in the host's memory, only if the
+// scales leave a doubt. So the update is the only pass that decodes a healthy push.
+Status check_values(processing::Processor& processor, const DenseValues& values,
+                    std::span<const ShardPart> parts, double stated_norm, BufferContent buffers);
 
 }  // namespace paceline::parameter_server

@@ -199,7 +199,8 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   const Payload dense = for_kernels({sections.dense, *pieces});
   const DenseValues values{dense, *pieces};
   if (report_if_corrupt(
-          push, values, *rows, message.norm,
+          push, pieces->empty() ? values : DenseValues{sections.dense, *pieces}, *rows,
+          message.norm,
           message.hyperparameters.empty() ? BufferContent::Differences : BufferContent::Values)) {
     worker->last_come = earlier;  // The server checks a repetition again.
     return;
@@ -228,7 +229,7 @@ bool Server::report_if_corrupt(const PushId& push, const DenseValues& values,
                                const RowSection& rows, double stated_norm, BufferContent buffers) {
   std::span<const ShardPart> parts = configure_.parts;
   if (configure_.coding.needs_decoding()) parts = {};  // A code word has another layout.
-  Status intact = check_values(*options_.processor, values.alone(), parts, stated_norm, buffers);
+  Status intact = check_values(*options_.processor, values, parts, stated_norm, buffers);
   for (const Rows& table : rows.tables) {
     if (intact)
       intact = check_values(*options_.processor, optim::Mean(table.values), {}, stated_norm);
