@@ -39,6 +39,11 @@ const os::SharedMemory* as_shared(const Memory& memory) {
   return dynamic_cast<const os::SharedMemory*>(memory.get());
 }
 
+bool has_readers(const Memory& memory) {
+  const os::SharedMemory* const shared = as_shared(memory);
+  return shared != nullptr && shared->has_readers();
+}
+
 }  // namespace
 
 struct Pool::Core {
@@ -50,11 +55,12 @@ struct Pool::Core {
     auto& [cached, idle, first_take, last_take, period, has_shrunk] = free[size];
     last_take = ++statistics.taken;
     if (first_take == 0) first_take = last_take;
-    const auto found = std::find_if(cached.rbegin(), cached.rend(), [](const Memory& memory) {
-      const os::SharedMemory* const shared = as_shared(memory);
-      return shared == nullptr || !shared->has_readers();
-    });
+    const auto found = std::find_if_not(cached.rbegin(), cached.rend(), has_readers);
     if (found == cached.rend()) {
+      if (size_of(reserved) == size && !has_readers(reserved)) {
+        statistics.used_bytes += size;
+        return std::exchange(reserved, nullptr);
+      }
       if (std::exchange(has_shrunk, false)) period = std::min(4 * period, kLongestPeriod);
       return nullptr;
     }
@@ -82,6 +88,10 @@ struct Pool::Core {
     const std::size_t size = memory->bytes().size();
     const MutexLock lock(mutex);
     statistics.used_bytes -= size;
+    if (memory == reserve.lock()) {
+      reserved = std::move(memory);
+      return;
+    }
     const std::size_t room = size >= kMinShared ? kMinCachedBuffers * size : 0;
     if (statistics.cached_bytes + size > std::max(max_cached_bytes, room)) return;
     free[size].cached.push_back(std::move(memory));
@@ -140,6 +150,8 @@ struct Pool::Core {
   const std::size_t max_cached_bytes;
   Mutex mutex;
   std::map<std::size_t, SizeClass> free PACELINE_GUARDED_BY(mutex);
+  std::weak_ptr<Buffer> reserve PACELINE_GUARDED_BY(mutex);
+  Memory reserved PACELINE_GUARDED_BY(mutex);  // That memory, while no caller has it.
   Statistics statistics PACELINE_GUARDED_BY(mutex);
   std::uint64_t trims PACELINE_GUARDED_BY(mutex) = 0;
   std::uint64_t trimmed PACELINE_GUARDED_BY(mutex) = 0;  // Value of `taken` at the last trim.
@@ -172,6 +184,18 @@ std::unique_ptr<Draft> Pool::draft(std::size_t size) { return os::make_large_dra
 
 std::unique_ptr<Draft> Pool::file_draft(std::size_t size) {
   return os::make_spilling_draft(folder_, size);
+}
+
+void Pool::reserve(std::size_t size, const std::stop_token& stop) {
+  constexpr std::size_t kPage = 4096;
+  const Memory memory = core_->make(class_of(size));
+  for (std::size_t at = 0; at < size && !stop.stop_requested(); at += kPage)
+    memory->bytes()[at] = {};
+  {
+    const MutexLock lock(core_->mutex);
+    core_->reserve = memory;
+  }
+  core_->give_back(memory);
 }
 
 void Pool::trim() {

@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <stop_token>
 #include <string>
 #include <utility>
 
@@ -30,6 +31,9 @@ class Pool final : public BufferPool {
   std::unique_ptr<Draft> file_draft(std::size_t size) override;
   // Large drafts prefer this folder (spill.h). Call it before other threads use the pool.
   void spill_to(std::string folder) { folder_ = std::move(folder); }
+  // Writes to each page of a new buffer, which takes long, and keeps that buffer for good. take()
+  // returns it if nothing of that size is cached. Call it once. It may throw like take().
+  void reserve(std::size_t size, const std::stop_token& stop = {});
   // Returns the cached memory that nobody has taken since the last call to the system.
   void trim();
 

@@ -1,5 +1,6 @@
 #include "paceline/net/pool.h"
 
+#include <algorithm>
 #include <cstdint>
 #include <cstring>
 #include <memory>
@@ -10,6 +11,7 @@
 
 #include <gtest/gtest.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 #include "paceline/base/random.h"
 #include "paceline/os/peer_memory.h"
@@ -41,6 +43,32 @@ TEST(Pool, UsesMemoryAgainForAnySizeOfTheClass) {
   EXPECT_EQ(again->bytes().size(), 999'000U);
   EXPECT_EQ(pool.statistics().reused, 1U);
   EXPECT_EQ(pool.statistics().taken, 2U);
+}
+
+TEST(Pool, AReservedBufferNeedsNoFreshPagesAndOutlastsTrims) {
+  constexpr std::size_t kSize = 16U << 20U;
+  Pool pool;
+  pool.reserve(kSize);
+  for (int save = 0; save < 2; ++save) {
+    for (int trim = 0; trim < 3; ++trim) pool.trim();
+    const MutablePayload buffer = pool.take(kSize);
+    std::vector<unsigned char> resident(kSize / static_cast<std::size_t>(getpagesize()));
+    ASSERT_EQ(mincore(buffer->bytes().data(), kSize, resident.data()), 0);
+    EXPECT_EQ(std::ranges::count(resident, 0), 0);
+    EXPECT_NE(pool.take(kSize)->bytes().data(), buffer->bytes().data());
+  }
+  EXPECT_EQ(pool.statistics().used_bytes, 0U);
+}
+
+TEST(Pool, AReservedBufferWaitsForItsReaders) {
+  constexpr std::size_t kSize = 4U << 20U;
+  Pool pool;
+  pool.reserve(kSize);
+  MutablePayload buffer = pool.take(kSize);
+  const std::byte* const reserved = buffer->bytes().data();
+  const os::Fd handle = Pool::share(*buffer);
+  buffer.reset();
+  EXPECT_NE(pool.take(kSize)->bytes().data(), reserved);
 }
 
 TEST(Pool, GivesBackWhatNobodyHasTakenBetweenTwoTrims) {

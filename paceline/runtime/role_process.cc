@@ -5,6 +5,8 @@
 #include <cstdlib>
 #include <filesystem>
 #include <optional>
+#include <system_error>
+#include <thread>
 #include <tuple>
 #include <utility>
 
@@ -43,6 +45,7 @@ namespace {
 constexpr Duration kMetricsEvery = std::chrono::milliseconds(250);
 constexpr Duration kChoiceEvery = std::chrono::seconds(10);
 constexpr int kChoicesAtOnce = 5;
+constexpr Duration kReserveEvery = std::chrono::seconds(1);
 constexpr Duration kFrameEvery = std::chrono::milliseconds(500);
 
 // Runs one role and returns the exit code. If the role cannot start, the agent gets the error.
@@ -337,6 +340,25 @@ Result<int> aggregate(RunProcess& process) {
   return process.end(process.run(aggregator));
 }
 
+// A server stops the training while it copies its shard for a checkpoint, and fresh pages cost many
+// times that copy. So a thread gets them beforehand, if a quarter of the memory stays free.
+std::jthread reserve_checkpoint_memory(net::Pool& pool, std::size_t bytes) {
+  constexpr std::size_t kMinBytes = 32U << 20U;
+  if (bytes < kMinBytes) return {};
+  if (const auto [free, total] = os::memory(); free < total / 4 + 2 * bytes) return {};
+  try {
+    return std::jthread([&pool, bytes](const std::stop_token& stop) {
+      os::lower_priority();
+      try {
+        pool.reserve(bytes, stop);
+      } catch (const std::bad_alloc&) {  // The checkpoint will ask again.
+      }
+    });
+  } catch (const std::system_error&) {
+    return {};
+  }
+}
+
 Result<int> serve(RunProcess& process) {
   if (process.config().is_lockstep()) return aggregate(process);
   process.make_driver({});
@@ -350,6 +372,11 @@ Result<int> serve(RunProcess& process) {
                                    .processor = &process.processor()},
                                   process.pool());
   PlacedServer placed(server, process);
+  std::jthread reserver;
+  process.driver().every(kReserveEvery, [&] {
+    if (!reserver.joinable())
+      reserver = reserve_checkpoint_memory(process.pool(), server.checkpoint_bytes());
+  });
   const int code = process.end(process.run_on_clock(placed));
   if (placed.is_opening_gpu()) std::_Exit(code);  // That thread uses static objects.
   return code;

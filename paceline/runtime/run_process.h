@@ -89,7 +89,7 @@ class RunProcess {
   const Job& job() const { return job_; }
   const store::RunSpec& config() const { return config_; }
   store::RunFolder folder() const { return folder_.now(); }
-  BufferPool& pool() { return pool_; }
+  net::Pool& pool() { return pool_; }
   processing::Processor& processor() { return live_processor(); }
   HostNames names() PACELINE_EXCLUDES(mutex_);  // Any thread may call this.
 

@@ -78,7 +78,7 @@ void ParameterShard::set_parameters(std::span<const float> values) {
 
 Payload ParameterShard::parameters_and_state() {
   const std::size_t size = parameters_.size();
-  const MutablePayload all = pool_->take((1 + optimizer_->state_vectors()) * size * sizeof(float));
+  const MutablePayload all = pool_->take(checkpoint_bytes());
   processing::copy(*processor_, parameters(), floats(all).first(size));
   optimizer_->read_state(floats(all).subspan(size));
   return all;

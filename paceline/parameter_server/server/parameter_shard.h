@@ -35,6 +35,9 @@ class ParameterShard {
   }
   std::vector<float> scalars() { return optimizer_->scalars(); }
   Payload parameters_and_state();
+  std::size_t checkpoint_bytes() const {  // Of that payload.
+    return (1 + optimizer_->state_vectors()) * parameters().size_bytes();
+  }
 
   // Fails if the optimizers cannot make a step with the hyperparameters of a push.
   Status check(std::span<const protocol::Hyperparameters> hyperparameters) const;

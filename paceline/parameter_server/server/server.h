@@ -63,6 +63,7 @@ class Server {
   // Whether a GPU can do all its arithmetic. It is false until the server is configured.
   bool uses_only_kernels() const { return merger_ && merger_->uses_only_kernels(); }
   bool is_configured() const { return shard_.is_configured(); }
+  std::size_t checkpoint_bytes() const { return is_configured() ? shard_.checkpoint_bytes() : 0; }
 
   // Checkers and tests read these.
   std::span<const float> parameters() const { return shard_.parameters(); }
