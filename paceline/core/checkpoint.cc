@@ -8,6 +8,7 @@
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/optim/traits.h"
 
 namespace paceline::core {
 namespace {
@@ -169,7 +170,7 @@ Status has_tensors(const Checkpoint& checkpoint, std::span<const Tensor> tensors
 }
 
 bool keep_same_state(const protocol::OptimizerConfig& one, const protocol::OptimizerConfig& other) {
-  return one.name == other.name && (one.momentum > 0) == (other.momentum > 0);
+  return one.name == other.name && optim::state_keys(one) == optim::state_keys(other);
 }
 
 Payload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors, std::uint64_t begin,

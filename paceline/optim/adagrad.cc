@@ -5,18 +5,18 @@
 namespace paceline::optim {
 
 Adagrad::Adagrad(const OptimizerConfig& config, std::size_t size, processing::Processor& processor)
-    : Optimizer(size, 1, processor), config_(config) {
-  processing::fill(processor, vector(0), static_cast<float>(config.initial_accumulator_value));
+    : Optimizer(config, size, processor) {
+  processing::fill(processor, {vector("sum"), size},
+                   static_cast<float>(config.initial_accumulator_value));
 }
 
 kernels::Rule Adagrad::begin(float lr, const Backdating& backdating) {
-  steps_ += static_cast<float>(backdating.share);
-  const double decay = 1 + std::max(double{steps_} - 1, 0.0) * config_.lr_decay;
-  return kernels::AdagradStep{.sum = vector(0).data(),
-                              .weight_decay = static_cast<float>(config_.weight_decay),
+  const double decay = 1 + std::max(count_steps(backdating.share) - 1, 0.0) * config().lr_decay;
+  return kernels::AdagradStep{.sum = vector("sum"),
+                              .weight_decay = static_cast<float>(config().weight_decay),
                               .factor = static_cast<float>(backdating.rate),
                               .step_size = static_cast<float>(double{lr} / backdating.rate / decay),
-                              .eps = static_cast<float>(config_.eps)};
+                              .eps = static_cast<float>(config().eps)};
 }
 
 }  // namespace paceline::optim

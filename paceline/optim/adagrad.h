@@ -17,20 +17,12 @@
 // batch moves as it does on one machine. Without momentum, a stale gradient needs no correction.
 namespace paceline::optim {
 
-// The state is the vector s and the scalar t.
 class Adagrad final : public Optimizer {
  public:
   // `config` must have passed check().
   Adagrad(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
 
-  void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-
- private:
-  std::span<float> scalars() override { return {&steps_, 1}; }
-
-  OptimizerConfig config_;
-  float steps_ = 0;
 };
 
 }  // namespace paceline::optim

@@ -1,12 +1,9 @@
 #pragma once
 
-#include <cstddef>
-#include <vector>
-
 #include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
-// Implements Adam and AdamW as torch.optim does, without amsgrad.
+// Implements Adam, AdamW and RAdam as torch.optim does.
 //
 // Source: Kingma and Ba, "Adam: A Method for Stochastic Optimization", ICLR 2015, algorithm 1;
 // Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019, algorithm 2.
@@ -14,6 +11,8 @@
 //   adamw: g <- gradient,  w <- (1 - lr weight_decay) w
 //   m <- beta1 m + (1 - beta1) g,  v <- beta2 v + (1 - beta2) g^2
 //   w <- w - lr / (1 - beta1^t) * m / (sqrt(v) / sqrt(1 - beta2^t) + eps),  t = 1, 2, ...
+// With amsgrad, the denominator has the largest v so far (Reddi, Kale and Kumar, "On the
+// Convergence of Adam and Beyond", ICLR 2018).
 // The factors that depend only on t are computed in double, once per step.
 //
 // An update may have only the share s of a batch, and come late (momentum.h). Then:
@@ -30,25 +29,31 @@
 // the gradient, which is scaled up.
 namespace paceline::optim {
 
-// The state's vectors are m and v.
-class Adam final : public Optimizer {
+// The config's name selects adam or adamw. The scalars are t and the pending decay.
+class Adam : public Optimizer {
  public:
-  // `config` must have passed check(). Its name selects adam or adamw.
-  Adam(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
+  using Optimizer::Optimizer;
 
   // 128 times the relative value of a weight's last bit.
   static constexpr double kMinDecay = 0x1p-16;
 
-  void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
 
- private:
-  std::span<float> scalars() override { return scalars_; }
+ protected:
+  kernels::AdamStep begin_adam(float lr, const Backdating& backdating);
 
-  OptimizerConfig config_;
-  // Holds t and the pending decay. Like all state, t is a float. It stops growing after 2^24
-  // updates, long after both bias corrections have reached 1.
-  std::vector<float> scalars_;
+ private:
+  float take_decay(float lr);  // Returns the factor on the weights.
+};
+
+// Source: Liu et al., "On the Variance of the Adaptive Learning Rate and Beyond", ICLR 2020,
+// algorithm 2. The first steps have no denominator. The later ones are Adam's, times a factor that
+// rises to 1, and add eps before the bias correction.
+class RAdam final : public Adam {
+ public:
+  using Adam::Adam;
+
+  kernels::Rule begin(float lr, const Backdating& backdating) override;
 };
 
 }  // namespace paceline::optim

@@ -37,4 +37,9 @@ std::optional<Momentum> backdate(double momentum, bool nesterov, const Backdatin
                   .entered = static_cast<float>(entered)};
 }
 
+Momentum momentum_of(double momentum, const Backdating& update) {
+  const auto usual = static_cast<float>(momentum);
+  return backdate(momentum, false, update).value_or(Momentum{.carried = usual, .kept = usual});
+}
+
 }  // namespace paceline::optim

@@ -68,5 +68,7 @@ class MeanStaleness {
 // remaining distance times (1 - momentum) / (momentum lr). So a run can mix updates of one push and
 // of many. With Nesterov, the parameters are one superstep's share ahead.
 std::optional<Momentum> backdate(double momentum, bool nesterov, const Backdating& update);
+// Does the same without Nesterov, and returns the usual factors in place of null.
+Momentum momentum_of(double momentum, const Backdating& update);
 
 }  // namespace paceline::optim

@@ -22,6 +22,15 @@ inline tl::unexpected<Error> bad_key(std::string_view key, std::string what, std
   return invalid(std::move(what), std::move(fix), cat("optimizer.", key));
 }
 
+inline tl::unexpected<Error> unknown_word(std::string_view word,
+                                          const std::vector<std::string>& names,
+                                          std::string_view key, std::string_view noun) {
+  const auto meant = nearest(word, names);
+  return bad_key(key, cat("\"", word, "\" is not a known ", noun),
+                 meant.empty() ? cat("use one of ", join(names))
+                               : cat("did you mean \"", meant, "\"? There are ", join(names)));
+}
+
 template <typename T>
 Result<T> parse(std::string_view word, std::span<const Named<T>> table, std::string_view key,
                 std::string_view noun) {
@@ -30,10 +39,7 @@ Result<T> parse(std::string_view word, std::span<const Named<T>> table, std::str
     if (entry.name == word) return entry.value;
     names.emplace_back(entry.name);
   }
-  const auto meant = nearest(word, names);
-  return bad_key(key, cat("\"", word, "\" is not a known ", noun),
-                 meant.empty() ? cat("use one of ", join(names))
-                               : cat("did you mean \"", meant, "\"? There are ", join(names)));
+  return unknown_word(word, names, key, noun);
 }
 
 template <typename T>

@@ -3,11 +3,12 @@
 #include <cstddef>
 #include <memory>
 #include <span>
-#include <string>
+#include <string_view>
 #include <vector>
 
 #include "paceline/base/result.h"
 #include "paceline/optim/momentum.h"
+#include "paceline/optim/traits.h"
 #include "paceline/processing/processor.h"
 
 namespace paceline::kernels {
@@ -15,22 +16,6 @@ class Rule;  // kernels/rules.h
 }  // namespace paceline::kernels
 
 namespace paceline::optim {
-
-// Holds the [optimizer] table of a configuration, without the learning rate. The run owns the
-// learning rate (schedule.h) and passes it with each step.
-struct OptimizerConfig {
-  std::string name = "sgd";  // sgd, adam, adamw, adagrad, sparse_adam
-  double momentum = 0;       // sgd: 0 <= momentum < 1
-  bool nesterov = false;     // sgd: looks ahead along the momentum; needs momentum > 0
-  double weight_decay = 0;   // >= 0. adamw: decoupled; sparse_adam: 0; else added to the gradient
-  double beta1 = 0.9;        // adam, adamw, sparse_adam: decay of the mean, 0 <= beta1 < 1
-  double beta2 = 0.999;      // adam, adamw, sparse_adam: decay of the mean square, like beta1
-  double eps = 1e-8;         // all but sgd: > 0
-  double lr_decay = 0;       // adagrad: >= 0
-  double initial_accumulator_value = 0;  // adagrad: >= 0
-
-  bool operator==(const OptimizerConfig&) const = default;
-};
 
 // Views all state that the next update depends on. A kernel may read it or write it in place.
 struct OptimizerState {
@@ -43,8 +28,9 @@ struct OptimizerState {
 // The class is not thread-safe: a shard has one owner.
 class Optimizer {
  public:
-  // The processor holds the `vectors` of the state, and outlives the optimizer.
-  Optimizer(std::size_t size, std::size_t vectors, processing::Processor& processor);
+  // `config` must have passed check(). It decides which state the optimizer keeps (traits.h). The
+  // processor holds the vectors, and outlives the optimizer.
+  Optimizer(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
   virtual ~Optimizer() = default;
 
   // Applies one update in place, in one pass over memory. `parameters` and `gradient` are [size]
@@ -58,7 +44,7 @@ class Optimizer {
 
   // Sets the hyperparameters of the following updates, as a scheduler does. The state stays, so
   // `config` must have passed check_change().
-  virtual void set_config(const OptimizerConfig& config) = 0;
+  void set_config(const OptimizerConfig& config) { config_ = config; }
 
   std::size_t size() const { return size_; }
 
@@ -68,27 +54,25 @@ class Optimizer {
   void relocate();  // See processing::relocate(). It ends the life of those views.
 
  protected:
-  std::span<float> vector(std::size_t index) { return vectors_[index].span(); }
-  std::size_t vector_count() const { return vectors_.size(); }
+  const OptimizerConfig& config() const { return config_; }
+  float* vector(std::string_view key);  // The optimizer must keep it.
+  float& scalar(std::size_t index) { return scalars_[index]; }
+  // Adds an update's share of a step to the first scalar, and returns the sum. Like all state, that
+  // is a float. It stops growing after 2^24 updates, long after each bias correction has reached 1.
+  double count_steps(double share) { return scalars_[0] += static_cast<float>(share); }
 
  private:
-  virtual std::span<float> scalars() { return {}; }
-
+  OptimizerConfig config_;
   std::size_t size_;
   processing::Processor& processor_;
+  std::vector<std::string_view> keys_;  // Of the vectors.
   std::vector<processing::Vector> vectors_;
+  std::vector<float> scalars_;
 };
 
 // `size` is the number of floats in the shard. Errors name the key, such as "optimizer.momentum".
 Result<std::unique_ptr<Optimizer>> make_optimizer(
     const OptimizerConfig& config, std::size_t size,
     processing::Processor& processor = processing::serial_processor());
-
-// Only checks the config, for a program that has no shard.
-Status check(const OptimizerConfig& config);
-// Checks that the rule leaves a row without a gradient alone, as a table needs.
-Status check_for_table(const OptimizerConfig& config);
-// Checks that an optimizer which was made with `first` has the state that `later` needs.
-Status check_change(const OptimizerConfig& first, const OptimizerConfig& later);
 
 }  // namespace paceline::optim

@@ -3,6 +3,7 @@
 #include <bit>
 #include <cmath>
 #include <limits>
+#include <numeric>
 
 #include <gmock/gmock.h>
 
@@ -22,6 +23,11 @@ class EachRule : public ::testing::TestWithParam<OptimizerConfig> {};
 INSTANTIATE_TEST_SUITE_P(Rules, EachRule, ::testing::ValuesIn(testing::all_rules()),
                          [](const auto& each) { return testing::name_of(each.param); });
 
+class EachTwin : public EachRule {};
+
+INSTANTIATE_TEST_SUITE_P(Rules, EachTwin, ::testing::ValuesIn(testing::rules_with_twin()),
+                         [](const auto& each) { return testing::name_of(each.param); });
+
 float lr_of(int step) { return 0.05F + 0.01F * static_cast<float>(step % 5); }
 
 std::vector<float> gradient_of(int step, std::size_t size) {
@@ -29,7 +35,7 @@ std::vector<float> gradient_of(int step, std::size_t size) {
 }
 
 // Whatever clone the processor takes: the same bits as one number at a time.
-TEST_P(EachRule, IsTheDumbRuleBitForBit) {
+TEST_P(EachTwin, IsTheDumbRuleBitForBit) {
   auto w = testing::some_floats(Rng(2), kSize);
   auto dumb_w = w;
   std::vector dumb(kSize, testing::DumbRule(GetParam()));
@@ -144,6 +150,49 @@ TEST_P(EachRule, TheRateOfAStepIsNotKept) {
   EXPECT_EQ(w, before);
 }
 
+// A GPU gets a copy of only the vectors that the rule names.
+TEST_P(EachRule, NamesAllVectorsOfItsState) {
+  const auto optimizer = testing::make(GetParam(), kSize);
+  std::vector<float*> kept;
+  for (const std::span<float> vector : optimizer->state().vectors) kept.push_back(vector.data());
+  std::vector<float*> named;
+  optimizer->begin(0.1F, {}).visit_state([&](float* vector) { named.push_back(vector); });
+  EXPECT_THAT(named, ::testing::UnorderedElementsAreArray(kept));
+}
+
+// The parts have a batch's gradient and twice its noise, which is all that these rules see at rest.
+TEST(Optimizer, FourPartsMoveAsFarAsOneBatch) {
+  const auto distance = [](const OptimizerConfig& config, int parts) {
+    const double share = 1.0 / parts;
+    const auto optimizer = testing::make(config, kSize);
+    std::vector<float> w(kSize);
+    for (int step = 0; step < 200 * parts; ++step) {
+      auto gradient = gradient_of(step, kSize);
+      for (float& g : gradient) g = 0.1F + g * static_cast<float>(std::sqrt(parts));
+      optimizer->step(w, gradient, static_cast<float>(0.01 * share), {share, share});
+    }
+    return std::accumulate(w.begin(), w.end(), 0.0);
+  };
+  for (OptimizerConfig config : testing::all_rules()) {
+    if (config.amsgrad) config.beta2 = 0.99;
+    if (config.name == "rmsprop") {
+      config.eps = 1e-8;
+      config.alpha = 0.9;  // The parts end the large first steps sooner.
+    }
+    EXPECT_NEAR(distance(config, 4) / distance(config, 1), 1, 0.1) << testing::name_of(config);
+  }
+}
+
+TEST(Optimizer, AScheduleMayNotAskForNewState) {
+  const OptimizerConfig plain{.name = "rmsprop"};
+  const OptimizerConfig all{.name = "rmsprop", .momentum = 0.9, .centered = true};
+  EXPECT_THAT(state_keys(all), ElementsAre("square_avg", "momentum_buffer", "grad_avg"));
+  EXPECT_TRUE(check_change(all, plain));
+  EXPECT_EQ(check_change(plain, all).error().where, "optimizer.momentum");
+  EXPECT_EQ(check_change({.name = "adam"}, {.name = "adam", .amsgrad = true}).error().where,
+            "optimizer.amsgrad");
+}
+
 struct Wrong {
   OptimizerConfig config;
   std::string key;
@@ -189,6 +238,10 @@ TEST(Optimizer, AnErrorNamesTheKeyAndTheWayOut) {
       {{.name = "adagrad", .initial_accumulator_value = nan}, "initial_accumulator_value", "nan"},
       {{.name = "sparse_adam", .weight_decay = 0.1}, "weight_decay", "has no weight_decay"},
       {{.name = "sparse_adam", .beta1 = 1}, "beta1", "beta1 = 1"},
+      {{.name = "radam", .amsgrad = true}, "amsgrad", "one of adam, adamw"},
+      {{.name = "rmsprop", .momentum = 0.9, .nesterov = true}, "nesterov", "has no nesterov"},
+      {{.name = "rmsprop", .alpha = 1}, "alpha", "alpha = 1"},
+      {{.name = "adadelta", .rho = 1}, "rho", "rho = 1"},
   };
   for (const auto& wrong : wrongs) {
     const auto made = make_optimizer(wrong.config, 4);
@@ -214,8 +267,8 @@ TEST(Optimizer, ATableRefusesWhatWouldMoveEveryRow) {
   };
   for (const char* const name : {"sgd", "adagrad", "sparse_adam"})
     EXPECT_EQ(refused_key({.name = name}), "");
-  EXPECT_EQ(refused_key({.name = "adam"}), "optimizer.name");
-  EXPECT_EQ(refused_key({.name = "adamw"}), "optimizer.name");
+  for (const char* const name : {"adam", "adamw", "radam", "adadelta", "rmsprop"})
+    EXPECT_EQ(refused_key({.name = name}), "optimizer.name");
   EXPECT_EQ(refused_key({.momentum = 0.9}), "optimizer.momentum");
   EXPECT_EQ(refused_key({.name = "adagrad", .weight_decay = 0.1}), "optimizer.weight_decay");
 }

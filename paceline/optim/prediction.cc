@@ -27,7 +27,8 @@ double displacement(const OptimizerConfig& config, const Backdating& update) {
 }  // namespace
 
 bool is_predictable(const OptimizerConfig& config) {
-  return config.name == "sgd" || config.name == "adam" || config.name == "adamw";
+  const bool is_adam = config.name == "adam" || config.name == "adamw";
+  return config.name == "sgd" || (is_adam && !config.amsgrad);
 }
 
 Result<Prediction> Prediction::make(std::span<const OptimizerConfig> configs, std::size_t size,

@@ -14,8 +14,8 @@
 // the second moment comes from the worker's own gradients.
 namespace paceline::optim {
 
-// Whether a worker's own gradients are enough to predict this rule. Adagrad's steps depend on the
-// whole past of the run.
+// Whether a worker's own gradients are enough to predict this rule. The steps of all but SGD and
+// plain Adam depend on the past of the run, which a worker may have missed.
 bool is_predictable(const OptimizerConfig& config);
 
 // Predicts one shard. It keeps 4 bytes for each parameter under SGD, and 12 under Adam.

@@ -1,7 +1,5 @@
 #pragma once
 
-#include <cstddef>
-
 #include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
@@ -19,17 +17,11 @@
 // average out. adamw has no such limit.
 namespace paceline::optim {
 
-// The state is the velocity, or nothing if the first momentum was 0.
 class SGD final : public Optimizer {
  public:
-  // `config` must have passed check().
-  SGD(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
+  using Optimizer::Optimizer;
 
-  void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-
- private:
-  OptimizerConfig config_;
 };
 
 }  // namespace paceline::optim

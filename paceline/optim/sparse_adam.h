@@ -1,7 +1,5 @@
 #pragma once
 
-#include <cstddef>
-
 #include "paceline/kernels/rules.h"
 #include "paceline/optim/optimizer.h"
 
@@ -17,21 +15,11 @@
 // is touched, so they are not backdated.
 namespace paceline::optim {
 
-// The state is the vectors m and v, and the scalar t.
 class SparseAdam final : public Optimizer {
  public:
-  // `config` must have passed check().
-  SparseAdam(const OptimizerConfig& config, std::size_t size, processing::Processor& processor)
-      : Optimizer(size, 2, processor), config_(config) {}
+  using Optimizer::Optimizer;
 
-  void set_config(const OptimizerConfig& config) override { config_ = config; }
   kernels::Rule begin(float lr, const Backdating& backdating) override;
-
- private:
-  std::span<float> scalars() override { return {&steps_, 1}; }
-
-  OptimizerConfig config_;
-  float steps_ = 0;
 };
 
 }  // namespace paceline::optim

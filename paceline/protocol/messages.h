@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 66;
+inline constexpr std::uint32_t kProtocolVersion = 67;
 
 // A message's position in this list, from 1, is its type number on the wire.
 using MessageVariant = std::variant<

@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "paceline/base/ids.h"
+#include "paceline/base/optimizer_config.h"
 #include "paceline/base/tensor.h"
 #include "paceline/protocol/common_messages.h"
 
@@ -35,19 +36,7 @@ struct SampleStream {
   bool operator==(const SampleStream&) const = default;
 };
 
-// The fields of optim::OptimizerConfig.
-struct OptimizerConfig {
-  std::string name;
-  double momentum = 0;
-  bool nesterov = false;
-  double weight_decay = 0;
-  double beta1 = 0;
-  double beta2 = 0;
-  double eps = 0;
-  double lr_decay = 0;
-  double initial_accumulator_value = 0;
-  bool operator==(const OptimizerConfig&) const = default;
-};
+using paceline::OptimizerConfig;
 
 // Lets a worker begin its next step on the weights of this one, while this step's push is in flight
 // (ADR 38). The other fields tell it how the servers will apply its gradients.

@@ -170,6 +170,10 @@ std::vector<std::byte> run_all_kernels(processing::Processor& processor, std::ui
   sample.update({.momentum = 0.9, .nesterov = true});
   sample.update({.name = "adagrad"});
   sample.update({.name = "sparse_adam"});
+  sample.update({.name = "adam", .beta2 = 0.25, .amsgrad = true});
+  sample.update({.name = "rmsprop"});
+  sample.update({.name = "rmsprop", .momentum = 0.9, .centered = true});
+  sample.update({.name = "adadelta"});
   sample.predict();
   return sample.take_results();
 }

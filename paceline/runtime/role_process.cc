@@ -437,9 +437,7 @@ Result<int> work(RunProcess& process, parameter_server::Trainer& trainer,
 }  // namespace
 
 core::HostLoad load_of(const parameter_server::TrainerInfo& info, const store::RunSpec& config) {
-  std::vector<optim::OptimizerConfig> optimizers;
-  for (const auto& each : info.optimizer_configs)
-    optimizers.push_back(parameter_server::from_protocol(each));
+  std::vector<OptimizerConfig> optimizers = info.optimizer_configs;
   if (optimizers.empty()) optimizers = {config.optimizer.config};
   const auto servers = optim::ShardOptimizer::make(optimizers, 0, {});
   const auto policy = sync::make_policy(config.sync.policy);

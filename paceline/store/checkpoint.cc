@@ -8,6 +8,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/optim/traits.h"
 #include "paceline/os/file.h"
 #include "paceline/os/spill.h"
 #include "paceline/store/checkpoint_format.h"
@@ -15,15 +16,31 @@
 
 namespace paceline {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Tensor, name, shape, kind, saved_as, aliases, group)
+
+// Each checkpoint has the first eight options. It has a later one only if that is set.
+static void to_json(nlohmann::json& out, const OptimizerConfig& config) {
+  int place = 0;
+  out = {{"name", config.name}};
+  for (const optim::Option& option : optim::all_options()) {
+    if (++place > 8 && option.value_in(config) == option.value_in({})) continue;
+    std::visit([&](auto member) { out[std::string(option.name())] = config.*member; },
+               option.member);
+  }
+}
+
+static void from_json(const nlohmann::json& in, OptimizerConfig& config) {
+  in.at("name").get_to(config.name);
+  for (const optim::Option& option : optim::all_options()) {
+    if (const auto found = in.find(std::string(option.name())); found != in.end())
+      std::visit([&](auto member) { found->get_to(config.*member); }, option.member);
+  }
+}
 }  // namespace paceline
 namespace paceline::protocol {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Fact, topic, name, value, numbers, tolerance, is_decisive,
                                    is_editable)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, behind)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(OptimizerConfig, name, momentum, nesterov,
-                                                weight_decay, beta1, beta2, eps, lr_decay,
-                                                initial_accumulator_value)
 }  // namespace paceline::protocol
 namespace paceline::core {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)

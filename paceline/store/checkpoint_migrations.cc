@@ -14,6 +14,7 @@ const StoredFormat<nlohmann::json>& checkpoint_format() {
           [](nlohmann::json&) {},  // 3: a schema may have a version and dates.
           [](nlohmann::json&) {},  // 4: a schema may have version 3.
           [](nlohmann::json&) {},  // 5: a state has the loop's variables, a schema version 4.
+                                   //    An optimizer may have further names and options.
       }};
   return kFormat;
 }

@@ -2,6 +2,7 @@
 
 #include <limits>
 #include <string_view>
+#include <variant>
 
 #include "paceline/store/run_spec.h"
 
@@ -30,9 +31,6 @@ struct Key {
 template <typename C, typename Visit>
 void each_key(C& config, const Visit& visit) {
   auto& [run, model, data, train, optimizer, sync, code, cluster] = config;
-  const bool is_sgd = optimizer.config.name == "sgd";
-  const bool is_adagrad = optimizer.config.name == "adagrad";
-  const bool is_adam = !is_sgd && !is_adagrad;
   const bool is_step = optimizer.schedule.name == optim::ScheduleName::Step;
   constexpr Limits kName{1};
   constexpr Limits kAbove0{0, kNoLimit, true};
@@ -167,40 +165,23 @@ void each_key(C& config, const Visit& visit) {
           {0, 1e6}},
       train.patience);
   visit(Key{"optimizer.name",
-            "sgd, adam, adamw, adagrad or sparse_adam. A model with sparse tables can use neither "
-            "adam nor adamw, and no momentum or weight decay."},
+            "sgd, adam, adamw, radam, sparse_adam, adagrad, adadelta or rmsprop. Sparse tables "
+            "need sgd, sparse_adam or adagrad, without momentum or weight decay."},
         optimizer.config.name);
   visit(Key{"optimizer.lr", "Learning rate.", {0, std::numeric_limits<float>::max(), true}},
         optimizer.lr);
-  visit(Key{"optimizer.momentum", "sgd: at least 0, less than 1.", {}, is_sgd},
-        optimizer.config.momentum);
-  visit(Key{"optimizer.nesterov", "sgd: uses Nesterov momentum.", {}, is_sgd},
-        optimizer.config.nesterov);
-  visit(Key{"optimizer.weight_decay", "Weight decay, as in PyTorch."},
-        optimizer.config.weight_decay);
-  visit(Key{"optimizer.beta1", "adam, adamw, sparse_adam: decay of the mean.", {}, is_adam},
-        optimizer.config.beta1);
-  visit(Key{"optimizer.beta2", "adam, adamw, sparse_adam: decay of the mean square.", {}, is_adam},
-        optimizer.config.beta2);
-  visit(Key{"optimizer.eps", "All but sgd: term added to the denominator.", {}, !is_sgd},
-        optimizer.config.eps);
-  visit(Key{"optimizer.lr_decay",
-            "adagrad: decay of the learning rate, as in PyTorch.",
-            {},
-            is_adagrad},
-        optimizer.config.lr_decay);
-  visit(Key{"optimizer.initial_accumulator_value",
-            "adagrad: first value of the sum of squares.",
-            {},
-            is_adagrad},
-        optimizer.config.initial_accumulator_value);
+  const optim::RuleTraits* const rule = optim::find_traits(optimizer.config.name);
+  for (const optim::Option& option : optim::all_options()) {
+    const Key key{option.key, option.doc, {}, rule != nullptr && rule->has(option)};
+    std::visit([&](auto member) { visit(key, config.optimizer.config.*member); }, option.member);
+  }
   visit(Key{"optimizer.lr_scale",
             "`per_sample`: scales the learning rate of an update by its share of a superstep's "
             "samples. `sqrt_workers`: also by the square root of the number of workers. "
             "`per_update`: each update has the full learning rate."},
         optimizer.lr_scale);
   visit(Key{"optimizer.momentum_scale",
-            "`backdated` corrects sgd and adam for stale and partial updates, and lowers the "
+            "`backdated` corrects for stale and partial updates, and lowers the "
             "learning rate of stale ones at the end. If they make sgd unstable, the run goes on "
             "without stale gradients. `none` does nothing of this."},
         optimizer.momentum_scale);

@@ -529,6 +529,10 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   if (config_.is_lockstep() && config_.code.scheme != "none") config_.sync.policy = "bsp";
   if (auto ok = defaults ? read_defaults(defaults) : Status{}; !ok) return fail(ok.error());
   resolve_policy_alias(config_.sync.policy);
+  // Adadelta's first steps grow with the root of eps, so it needs PyTorch's larger default.
+  OptimizerConfig& rule = config_.optimizer.config;
+  const bool has_eps = locations_.contains("optimizer.eps") || rule.eps != OptimizerConfig{}.eps;
+  if (rule.name == "adadelta" && locations_.contains("optimizer.name") && !has_eps) rule.eps = 1e-6;
   Status ok = check_train(config_);
   if (ok) ok = optim::check(config_.optimizer.config);
   if (ok) ok = optim::check(config_.optimizer.schedule);

@@ -531,6 +531,48 @@ class SoloAudit:
     @property
     def decision(self) -> AuditDecision: ...
 
+class UpdateRule:
+    """An optimizer that the servers can apply."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def torch_class(self) -> str: ...
+
+    @property
+    def scalars(self) -> int:
+        """For each tensor. The first one counts its steps."""
+
+    @property
+    def updates_tables(self) -> bool: ...
+
+    @property
+    def defaults(self) -> dict[str, float]:
+        """The rule's options. A flag has a bool."""
+
+def update_rules() -> list[UpdateRule]: ...
+
+class Hyperparameters:
+    """How the servers update one parameter group."""
+
+    def __init__(self, name: str, lr: float = 0.0, skipped: Sequence[int] = [], **options: float) -> None: ...
+
+    @property
+    def lr(self) -> float: ...
+
+    def state_keys(self) -> list[str]:
+        """Returns PyTorch's names of the vectors that the servers keep."""
+
+    def out_of_range(self) -> str:
+        """Returns an option that has an impossible value, or an empty text."""
+
+    def moving_all_rows(self) -> str:
+        """Returns an option that a sparse table cannot have, or an empty text."""
+
+    def needing_new_state(self, first: Hyperparameters) -> str:
+        """Returns an option for which `first` keeps no state, or an empty text."""
+
 class Answer(enum.Enum):
     WAIT = 0
 
@@ -547,14 +589,6 @@ class Answer(enum.Enum):
     HOLD = 6
 
     STATE = 7
-
-class Hyperparameters:
-    """How the servers update one parameter group."""
-
-    def __init__(self, *, name: str, momentum: float = 0.0, nesterov: bool = False, weight_decay: float = 0.0, beta1: float = 0.9, beta2: float = 0.999, eps: float = 1e-08, lr_decay: float = 0.0, initial_accumulator_value: float = 0.0, lr: float = 0.0, skipped: Sequence[int] = []) -> None: ...
-
-    @property
-    def lr(self) -> float: ...
 
 class PolicyTraits:
     """What a policy may do to a script's steps."""

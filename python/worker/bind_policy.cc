@@ -1,6 +1,5 @@
 // paceline/python_bridge/exchange.h and policy_worker.h explain these methods.
 
-#include "paceline/optim/optimizer.h"
 #include "paceline/python_bridge/policy_worker.h"
 #include "paceline/runtime/watchdog.h"
 #include "paceline/sync/registry.h"
@@ -16,30 +15,6 @@ using python_bridge::PolicyWorker;
 using Answer = python_bridge::Exchange::Answer;
 using Batch = std::pair<std::uint64_t, std::uint64_t>;  // Its first position, and their count.
 using PolicyClass = nb::class_<PolicyWorker>;
-
-void bind_hyperparameters(nb::module_& module) {
-  const optim::OptimizerConfig defaults;
-  nb::class_<Hyperparameters>(module, "Hyperparameters",
-                              "How the servers update one parameter group.")
-      .def(
-          "__init__",
-          [](Hyperparameters* self, const std::string& name, double momentum, bool nesterov,
-             double weight_decay, double beta1, double beta2, double eps, double lr_decay,
-             double initial_accumulator_value, float lr,
-             const std::vector<std::uint32_t>& skipped) {
-            new (self) Hyperparameters{lr,
-                                       {name, momentum, nesterov, weight_decay, beta1, beta2, eps,
-                                        lr_decay, initial_accumulator_value},
-                                       skipped};
-          },
-          nb::kw_only(), "name"_a, "momentum"_a = defaults.momentum,
-          "nesterov"_a = defaults.nesterov, "weight_decay"_a = defaults.weight_decay,
-          "beta1"_a = defaults.beta1, "beta2"_a = defaults.beta2, "eps"_a = defaults.eps,
-          "lr_decay"_a = defaults.lr_decay,
-          "initial_accumulator_value"_a = defaults.initial_accumulator_value, "lr"_a = 0.0,
-          "skipped"_a = std::vector<std::uint32_t>())
-      .def_ro("lr", &Hyperparameters::rate);
-}
 
 // The script asks for a batch, and pushes its gradient.
 void bind_batches(PolicyClass& type) {
@@ -295,7 +270,6 @@ void bind_policy(nb::module_& module) {
       .value("OVER", Answer::Over)
       .value("HOLD", Answer::Hold)
       .value("STATE", Answer::State);
-  bind_hyperparameters(module);
   bind_traits(module);
   PolicyClass type(module, "PolicyWorker",
                    "A worker of the parameter server. A method that may answer `WAIT` blocks for "

@@ -13,6 +13,7 @@ NB_MODULE(_worker, module) {
   paceline::python::bind_sparse(module);
   paceline::python::bind_lockstep(module);
   paceline::python::bind_audit(module);
+  paceline::python::bind_optimizer(module);
   paceline::python::bind_policy(module);
   paceline::python::bind_partitions(module);
 }

@@ -35,6 +35,7 @@ void bind_checkpoint(nb::module_& module);
 void bind_sparse(nb::module_& module);
 void bind_lockstep(nb::module_& module);
 void bind_audit(nb::module_& module);
+void bind_optimizer(nb::module_& module);
 void bind_policy(nb::module_& module);
 void bind_partitions(nb::module_& module);
 

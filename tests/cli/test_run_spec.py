@@ -31,7 +31,11 @@ LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": 
 LOCKSTEP |= {"sync.exchange": "tls"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True, "optimizer.clip_spikes": 2.5, "train.max_steps": 7}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
+ADAM |= {"optimizer.amsgrad": True}
 ADAGRAD = {"optimizer.name": "adagrad", "optimizer.lr_decay": 0.5, "optimizer.initial_accumulator_value": 0.25}
+RADAM = {"optimizer.name": "radam", "optimizer.decoupled_weight_decay": True}
+ADADELTA = {"optimizer.name": "adadelta", "optimizer.rho": 0.5, "optimizer.eps": 1e-8}
+RMSPROP = {"optimizer.name": "rmsprop", "optimizer.alpha": 0.5, "optimizer.centered": True}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
 OTHERS = {
     "run.resume",
@@ -65,13 +69,19 @@ def newest_spec(runs):
 
 def test_the_round_trip_covers_every_key(paceline):
     keys = {key["key"] for key in paceline("check", "--keys", "--json").json}
-    assert keys == {*SETTINGS, *SGD, *ADAM, *ADAGRAD, *LOCKSTEP, *OTHERS}
+    assert keys == {*SETTINGS, *SGD, *ADAM, *ADAGRAD, *RADAM, *ADADELTA, *RMSPROP, *LOCKSTEP, *OTHERS}
+
+
+def test_adadelta_has_the_eps_of_pytorch(paceline, tmp_path):
+    (tmp_path / "run.toml").write_text('[train]\nsamples = 64\n[optimizer]\nname = "adadelta"\n')
+    assert tomli.loads(paceline("check", "run.toml", "--json").json["toml"])["optimizer"]["eps"] == 1e-6
 
 
 @pytest.mark.parametrize(
     "settings",
-    [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), SETTINGS | ADAGRAD, LOCKSTEP],
-    ids=["sgd", "adam", "adagrad", "lockstep"],
+    [SETTINGS | SGD, SETTINGS | ADAGRAD, LOCKSTEP]
+    + [pytest.param(SETTINGS | rule, marks=pytest.mark.full) for rule in (ADAM, RADAM, ADADELTA, RMSPROP)],
+    ids=["sgd", "adagrad", "lockstep", "adam", "radam", "adadelta", "rmsprop"],
 )
 def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")

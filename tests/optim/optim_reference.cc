@@ -3,13 +3,15 @@
 //   optim_reference INPUT OUTPUT
 //
 // INPUT: one line of text, then float32 in the machine's order.
-//   name momentum nesterov(0, 1) weight_decay beta1 beta2 eps lr_decay accumulator size steps
+//   name size steps, and then pairs such as `momentum 0.9 nesterov 1`
 //   parameters [size], rates [steps], gradients [steps, size]
 // OUTPUT: the parameters after each step, float32 [steps, size].
 
+#include <algorithm>
 #include <cstddef>
 #include <fstream>
 #include <iostream>
+#include <sstream>
 #include <string>
 #include <vector>
 
@@ -25,14 +27,25 @@ std::vector<float> read_floats(std::istream& in, std::size_t count) {
   return out;
 }
 
+// Returns false if the line has an unknown option.
+bool read_options(const std::string& line, OptimizerConfig& config) {
+  std::istringstream in(line);
+  const auto options = paceline::optim::all_options();
+  for (std::string name; in >> name;) {
+    const auto option = std::ranges::find(options, name, &paceline::optim::Option::name);
+    if (option == options.end()) return false;
+    std::visit([&](auto member) { in >> config.*member; }, option->member);
+  }
+  return true;
+}
+
 int run(std::istream& in, std::ostream& out) {
   OptimizerConfig config;
   std::size_t size = 0;
   std::size_t steps = 0;
-  in >> config.name >> config.momentum >> config.nesterov >> config.weight_decay >> config.beta1 >>
-      config.beta2 >> config.eps >> config.lr_decay >> config.initial_accumulator_value >> size >>
-      steps;
-  in.get();  // the line's end
+  std::string options;
+  std::getline(in >> config.name >> size >> steps, options);
+  if (!read_options(options, config)) return 2;
   auto parameters = read_floats(in, size);
   const auto rates = read_floats(in, steps);
   const auto optimizer = paceline::optim::make_optimizer(config, size);

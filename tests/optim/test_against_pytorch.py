@@ -6,6 +6,7 @@ The tolerance covers the order of float operations: the largest error measured w
 was 8e-7. adamw may also owe a weight 1.5e-5 of itself in decay (adam.h).
 """
 
+import inspect
 import math
 import os
 import subprocess
@@ -39,10 +40,23 @@ COMBINATIONS = {
     "adamw_no_decay": dict(name="adamw"),
     "adamw_strong_decay": dict(name="adamw", weight_decay=0.5, beta1=0.8, beta2=0.95, eps=1e-6),
     "adagrad": dict(name="adagrad"),
-    "adagrad_options": dict(name="adagrad", weight_decay=0.05, eps=1e-3, lr_decay=0.02, accumulator=0.1),
+    "adagrad_options": dict(name="adagrad", weight_decay=0.05, eps=1e-3, lr_decay=0.02, initial_accumulator_value=0.1),
     "sparse_adam": dict(name="sparse_adam"),
     "sparse_adam_betas": dict(name="sparse_adam", beta1=0.5, beta2=0.9, eps=1e-3),
+    "amsgrad": dict(name="adam", amsgrad=True, beta2=0.9, weight_decay=0.05),
+    "amsgrad_decoupled": dict(name="adamw", amsgrad=True, weight_decay=0.05),
+    "radam": dict(name="radam"),
+    "radam_decay": dict(name="radam", weight_decay=0.05, beta1=0.5, beta2=0.9, eps=1e-3),
+    "radam_decoupled": dict(name="radam", weight_decay=0.05, decoupled_weight_decay=True),
+    "radam_never_rectified": dict(name="radam", beta2=0.5),
+    "adadelta": dict(name="adadelta", eps=1e-6),
+    "adadelta_options": dict(name="adadelta", rho=0.5, eps=1e-3, weight_decay=0.05),
+    "rmsprop": dict(name="rmsprop"),
+    "rmsprop_momentum": dict(name="rmsprop", momentum=0.9, alpha=0.9, eps=0.3, weight_decay=0.05),
+    "rmsprop_centered": dict(name="rmsprop", centered=True),
+    "rmsprop_centered_momentum": dict(name="rmsprop", centered=True, momentum=0.5, alpha=0.95),
 }
+CLASSES = {name.lower(): kind for name, kind in vars(torch.optim).items() if isinstance(kind, type)}
 
 
 def constant(step):
@@ -56,11 +70,8 @@ def changing(step):
 
 
 def paceline(folder, config, parameters, rates, gradients):
-    head = (
-        f"{config['name']} {config.get('momentum', 0)} {int(config.get('nesterov', False))} "
-        f"{config.get('weight_decay', 0)} {config.get('beta1', 0.9)} {config.get('beta2', 0.999)} "
-        f"{config.get('eps', 1e-8)} {config.get('lr_decay', 0)} {config.get('accumulator', 0)} {SIZE} {STEPS}\n"
-    )
+    options = " ".join(f"{key} {value + 0}" for key, value in config.items() if key != "name")
+    head = f"{config['name']} {SIZE} {STEPS} {options}\n"
     given, answer = folder / "given", folder / "answer"
     given.write_bytes(head.encode() + parameters.tobytes() + rates.tobytes() + gradients.tobytes())
     subprocess.run([PROGRAM, given, answer], check=True)
@@ -69,30 +80,12 @@ def paceline(folder, config, parameters, rates, gradients):
 
 def pytorch(config, parameters, rates, gradients):
     weights = torch.nn.Parameter(torch.from_numpy(parameters.copy()))
-    decay = config.get("weight_decay", 0)
-    if config["name"] == "sgd":
-        rule = torch.optim.SGD(
-            [weights],
-            lr=1.0,
-            momentum=config.get("momentum", 0),
-            nesterov=config.get("nesterov", False),
-            weight_decay=decay,
-        )
-    elif config["name"] == "adagrad":
-        rule = torch.optim.Adagrad(
-            [weights], 1.0, config.get("lr_decay", 0), decay, config.get("accumulator", 0), config.get("eps", 1e-8)
-        )
-    elif config["name"] == "sparse_adam":
-        betas = config.get("beta1", 0.9), config.get("beta2", 0.999)
-        rule = torch.optim.SparseAdam([weights], 1.0, betas, config.get("eps", 1e-8))
-    else:
-        rule = {"adam": torch.optim.Adam, "adamw": torch.optim.AdamW}[config["name"]](
-            [weights],
-            lr=1.0,
-            betas=(config.get("beta1", 0.9), config.get("beta2", 0.999)),
-            eps=config.get("eps", 1e-8),
-            weight_decay=decay,
-        )
+    options = {"eps": 1e-8} | config
+    name, betas = options.pop("name"), (options.pop("beta1", 0.9), options.pop("beta2", 0.999))
+    kind = CLASSES[name.replace("_", "")]
+    accepted = inspect.signature(kind).parameters
+    options = {"weight_decay": 0, "betas": betas} | options
+    rule = kind([weights], 1.0, **{key: value for key, value in options.items() if key in accepted})
     trajectory = np.empty_like(gradients)
     for step in range(STEPS):
         rule.param_groups[0]["lr"] = float(rates[step])
@@ -120,5 +113,6 @@ def test_gives_the_parameters_of_pytorch(name, rate, tmp_path):
     assert np.isfinite(theirs).all() and np.abs(theirs[-1] - parameters).max() > 0.01
     error = np.abs(ours - theirs).max(axis=1) / np.abs(theirs).max(axis=1)
     print(f"{name} {rate.__name__}: largest error {error.max():.1e}")
-    owed = OWED_DECAY if config["name"] == "adamw" and "weight_decay" in config else 0
+    is_decoupled = config["name"] == "adamw" or "decoupled_weight_decay" in config
+    owed = OWED_DECAY if is_decoupled and "weight_decay" in config else 0
     assert error.max() <= TOLERANCE + owed, f"step {int(error.argmax())}"

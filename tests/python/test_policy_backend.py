@@ -284,8 +284,8 @@ def test_the_servers_clip_whichever_name_the_script_uses(monkeypatch, clip, limi
 @pytest.mark.parametrize(
     "make, sentence",
     [
-        (lambda model: [torch.optim.RMSprop(model.parameters())], "and not RMSprop"),
-        (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
+        (lambda model: [torch.optim.NAdam(model.parameters())], "and not NAdam"),
+        (lambda model: [torch.optim.Adam(model.parameters(), maximize=True)], "and not Adam with maximize"),
         (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
         (lambda model: [torch.optim.Adam(model.parameters()) for _ in range(2)], "weight has two"),
         (lambda model: [torch.optim.SGD([*model.parameters(), model.bias])], "lists bias twice"),
@@ -333,7 +333,7 @@ def test_a_momentum_may_rise_from_zero_only_if_the_servers_keep_a_velocity():
         return json.loads(json.dumps(servers.hyperparameters()))[0]["momentum"]
 
     assert warm_up(default=0.9) == 0.5
-    with pytest.raises(InvalidArgument, match="a momentum above 0"):
+    with pytest.raises(InvalidArgument, match="make the optimizer with momentum"):
         warm_up(default=0)
 
 

@@ -104,7 +104,7 @@ def test_another_worker_sends_its_buffers_only_if_the_main_one_may_miss_steps(mo
     skipped, hyperparameters = [], policy_start.Hyperparameters
     monkeypatch.setattr(
         "paceline._engines.server_optimizer.Hyperparameters",
-        lambda **group: skipped.extend(group["skipped"]) or hyperparameters(**group),
+        lambda **group: skipped.extend(group.get("skipped", [])) or hyperparameters(**group),
     )
     script = Script(monkeypatch, model, optimizer, **settings)
     script.train(lambda batch: (model.range[0].fill_(2), model(batch).mean())[1])

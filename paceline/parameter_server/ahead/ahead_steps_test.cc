@@ -62,7 +62,7 @@ struct AheadStepsTest : ::testing::Test {
   HeapPool pool;
   EncoderOptions options{.shards = {{.count = 1}}, .tensors = {{"weight", {1}}}, .pool = &pool};
   protocol::Lookahead terms{
-      .max_missing = 4, .step_size = 16, .lr = 32, .optimizers = {to_protocol({})}};
+      .max_missing = 4, .step_size = 16, .lr = 32, .optimizers = {OptimizerConfig{}}};
   OneWeight trainer;
   AheadSteps steps{options};
   AheadSteps::Closed closed;

@@ -51,12 +51,11 @@ core::GradientComputed Predictor::compute(Trainer& trainer, const core::Compute&
 
 Status Predictor::allocate(const protocol::Lookahead& terms) {
   if (!shards_.empty()) return {};
-  std::vector<optim::OptimizerConfig> configs(terms.optimizers.size());
-  std::ranges::transform(terms.optimizers, configs.begin(), from_protocol);
   std::vector<Shard> shards;
   for (const protocol::Shard& shard : options_.shards) {
     auto parts = parts_in(options_.tensors, shard.begin, shard.begin + shard.count);
-    auto prediction = optim::Prediction::make(configs, shard.count, parts, *options_.processor);
+    auto prediction =
+        optim::Prediction::make(terms.optimizers, shard.count, parts, *options_.processor);
     if (!prediction) return fail(prediction.error());
     shards.push_back(
         {std::move(parts), std::move(*prediction), options_.processor->allocate(shard.count)});

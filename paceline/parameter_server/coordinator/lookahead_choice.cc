@@ -12,13 +12,10 @@ namespace {
 // A pull changes the rows of a table in place, so a worker has no older copy to predict from. The
 // prediction also assumes the servers' corrections for stale gradients.
 bool has_predictable_updates(const LookaheadChoice::Parts& parts) {
-  const auto is_predictable = [](const protocol::OptimizerConfig& config) {
-    return optim::is_predictable(from_protocol(config));
-  };
   return !has_tables(parts.roster.tensors()) &&
          parts.options.momentum_scale == optim::MomentumScale::Backdated &&
          parts.options.lr_scale != optim::LrScale::PerUpdate &&
-         std::ranges::all_of(parts.roster.optimizer_configs(), is_predictable);
+         std::ranges::all_of(parts.roster.optimizer_configs(), optim::is_predictable);
 }
 
 }  // namespace

@@ -10,7 +10,7 @@ TEST_F(RecoveryTest, ARunGoesOnFromACheckpoint) {
   checkpoint->shards = {
       {10, payload_of({0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19})}};
   checkpoint->tensors = {{"w", {10}}};
-  checkpoint->optimizer_configs = {to_protocol({.momentum = 0.9})};
+  checkpoint->optimizer_configs = {{.momentum = 0.9}};
   checkpoint->dataset_size = 100;
   checkpoint->version = 7;
   checkpoint->samples = 6;

@@ -187,12 +187,6 @@ Error no_lossy_pushes() {
   return {Code::InvalidArgument, "it is compressed, and the run's code needs exact pushes"};
 }
 
-protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
-  return {config.name,         config.momentum, config.nesterov,
-          config.weight_decay, config.beta1,    config.beta2,
-          config.eps,          config.lr_decay, config.initial_accumulator_value};
-}
-
 void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
                            std::span<const protocol::Hyperparameters> other,
                            std::optional<double> share) {
@@ -207,17 +201,11 @@ void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
   }
 }
 
-optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer) {
-  return {optimizer.name,         optimizer.momentum, optimizer.nesterov,
-          optimizer.weight_decay, optimizer.beta1,    optimizer.beta2,
-          optimizer.eps,          optimizer.lr_decay, optimizer.initial_accumulator_value};
-}
-
 std::vector<optim::Hyperparameters> for_optimizer(
     std::span<const protocol::Hyperparameters> groups) {
   std::vector<optim::Hyperparameters> converted;
   for (const auto& [rate, optimizer, skipped] : groups)
-    converted.push_back({rate, from_protocol(optimizer), skipped});
+    converted.push_back({rate, optimizer, skipped});
   return converted;
 }
 

@@ -56,8 +56,6 @@ struct EncoderOptions {
   processing::Processor* processor = &processing::serial_processor();  // Like `pool`.
 };
 
-protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);
-optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer);
 // The result refers to `groups`.
 std::vector<optim::Hyperparameters> for_optimizer(
     std::span<const protocol::Hyperparameters> groups);

@@ -58,10 +58,8 @@ Scheduled follow_schedule(const protocol::Update& update, std::span<const HeldPu
 }  // namespace
 
 Status ParameterShard::configure(const protocol::Configure& configure) {
-  std::vector<optim::OptimizerConfig> configs;
-  for (const auto& each : configure.optimizer_configs) configs.push_back(from_protocol(each));
-  auto optimizer =
-      optim::ShardOptimizer::make(configs, configure.count, configure.parts, *processor_);
+  auto optimizer = optim::ShardOptimizer::make(configure.optimizer_configs, configure.count,
+                                               configure.parts, *processor_);
   if (!optimizer) return fail(optimizer.error());
   optimizer_ = std::move(*optimizer);
   script_buffers_ = ScriptBuffers(configure.parts);

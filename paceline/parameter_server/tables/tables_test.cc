@@ -27,7 +27,7 @@ Tensor table(std::uint64_t rows, std::uint64_t columns) {
 
 protocol::Configure shard_of(const std::vector<Tensor>& tensors) {
   return {.count = float_count(tensors),
-          .optimizer_configs = {to_protocol({})},
+          .optimizer_configs = {OptimizerConfig{}},
           .parts = parts_in(tensors, 0, float_count(tensors)),
           .initialiser = WorkerId{0}};
 }

@@ -11,6 +11,7 @@ from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
 from paceline._agreement.loop_code import script_frames
+from paceline._engines.policy_start import check_early
 from paceline._state.tensors import parameters_of
 from paceline._state.values import has_values, sample_of
 from paceline._step import resume
@@ -55,6 +56,8 @@ class Trainings:
             )
 
     def add(self, prepared: Sequence[object]) -> None:
+        for optimizer in _of_kind(torch.optim.Optimizer, prepared):
+            check_early(current().settings, [getattr(optimizer, "optimizer", optimizer)])
         self._waiting += prepared
         for component in prepared:
             if isinstance(component, DataLoader):

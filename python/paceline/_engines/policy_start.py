@@ -7,9 +7,11 @@ import dataclasses
 import io
 import json
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import NoReturn
 
+from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
 from paceline._base import advice, gpu, refusals
@@ -19,6 +21,7 @@ from paceline._base.loop_kind import LoopKind
 from paceline._data.order import Order
 from paceline._engines.main_loop import check_counter
 from paceline._engines.server_optimizer import ServerOptimizer
+from paceline._engines.update_rules import check_optimizers
 from paceline._state import state
 from paceline._state.replica import Replica
 from paceline._worker import Hyperparameters, PolicyWorker
@@ -39,6 +42,23 @@ def check_script(settings: Settings, enrollment: Enrollment, replica: Replica) -
     if enrollment.loop.needs_each_step:
         checks.append(partial(check_counter, settings, has_whole_batches=step_positions(enrollment) == 1))
     refusals.check_all(*checks)
+
+
+def check_early(settings: Settings, optimizers: Sequence[Optimizer], is_later_training: bool = False) -> None:
+    """Refuses at once what the optimizers alone decide, because a script may compute long before its first batch."""
+    if not (settings.policy and optimizers):
+        return
+    if is_later_training:
+        refuse_next_phase()
+    check_optimizers(optimizers)
+
+
+def refuse_next_phase() -> NoReturn:
+    raise InvalidArgument(
+        "the script trains a second time, or trains further parameters, "
+        f"but under {advice.SERVER_OPTION} the servers hold one fixed model",
+        f"leave {advice.SERVER_OPTION} out, or start a run for each phase",
+    )
 
 
 def _check_wrappers(replica: Replica) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, TypedDict
+from typing import Any
 
 import torch
 from torch.optim import Optimizer
@@ -14,48 +14,16 @@ from paceline._base import advice, refusals
 from paceline._engines import bnb_adam
 from paceline._engines.clipping import values_of
 from paceline._engines.tables import find_tables, has_sparse_rows
+from paceline._engines.update_rules import RULES, low_bit_library, options_of
 from paceline._state import embeddings
 from paceline._state.tensors import FlatModel, parameters_of
 from paceline._worker import Hyperparameters
 from paceline.errors import InvalidArgument
 
 WAY_OUT = f"leave out {advice.SERVER_OPTION}: the workers then run the script's own optimizer"
-_NAMES = {
-    torch.optim.SGD: "sgd",
-    torch.optim.Adam: "adam",
-    torch.optim.AdamW: "adamw",
-    torch.optim.Adagrad: "adagrad",
-    torch.optim.SparseAdam: "sparse_adam",
-}
-# Scalars that the servers keep for each tensor. The first one counts its steps.
-_SCALARS = {"sgd": 0, "adam": 2, "adamw": 2, "adagrad": 1, "sparse_adam": 1}
-_FLOAT = torch.finfo(torch.float32)
-_DECAY = (0, 1 - _FLOAT.eps / 4)  # Larger values round to 1.
-# The servers refuse a push with other values (optim::check).
-_RANGES = {
-    "lr": (_FLOAT.min, _FLOAT.max),
-    "weight_decay": (0, _FLOAT.max),
-    "momentum": _DECAY,
-    "beta1": _DECAY,
-    "beta2": _DECAY,
-    "eps": (_FLOAT.tiny, _FLOAT.max),
-    "lr_decay": (0, _FLOAT.max),
-}
+_MAX_RATE = torch.finfo(torch.float32).max
 
-
-class GroupOptions(TypedDict, total=False):
-    """The options of one parameter group. Each optimizer has only some of them."""
-
-    name: str
-    lr: float
-    weight_decay: float
-    momentum: float
-    nesterov: bool
-    beta1: float
-    beta2: float
-    eps: float
-    lr_decay: float
-    initial_accumulator_value: float
+GroupOptions = dict[str, Any]  # The arguments of `Hyperparameters` for one parameter group.
 
 
 class ServerOptimizer:
@@ -93,7 +61,7 @@ class ServerOptimizer:
                     f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}",
                     WAY_OUT,
                 )
-        self.configs = [_config_of(optimizer, group) for optimizer, group in self._all_groups()]
+        self.configs = [options_of(optimizer, group) for optimizer, group in self._all_groups()]
         table_groups = {self._groups[index] for index in self._tables}
         for number, config in enumerate(self.configs):
             # A scheduler may raise the momentum from 0, and then the servers need a velocity.
@@ -139,10 +107,8 @@ class ServerOptimizer:
         return dict(sorted(groups.items()))
 
     def _check_tables(self, groups: Sequence[GroupOptions]) -> None:
-        """optim::check_for_table has the same rule, but knows no names."""
         for index in self._tables:
-            group = groups[self._groups[index]]
-            if option := next(filter(group.get, ("momentum", "weight_decay")), None):
+            if option := Hyperparameters(**groups[self._groups[index]]).moving_all_rows():
                 raise InvalidArgument(
                     f"under {advice.SERVER_OPTION} the servers update only the touched rows of the sparse table "
                     f"{self._model.names[index]}, but {option} would move every row",
@@ -160,11 +126,12 @@ class ServerOptimizer:
     @property
     def substitution(self) -> str:
         """A sentence for the user if one of the servers' optimizers is not the script's own, or else an empty text."""
-        for optimizer in filter(bnb_adam.is_adam, self._optimizers):
-            return (
-                f"the servers' AdamW stands in for bitsandbytes' {type(optimizer).__name__}, "
-                "and keeps its state in 32 bits"
-            )
+        for optimizer, config in zip(self._owners, self.configs):
+            if library := low_bit_library(optimizer):
+                return (
+                    f"the servers' {RULES[config['name']].torch_class} stands in for {type(optimizer).__name__} "
+                    f"of {library}, and keeps its state in 32 bits"
+                )
         return ""
 
     def describe(self) -> list[dict[str, object]]:
@@ -189,12 +156,12 @@ class ServerOptimizer:
             state = optimizer.state.get(parameter, {})
             if bnb_adam.is_adam(optimizer):
                 state = bnb_adam.plain_state(state)
-            if _SCALARS[config["name"]]:
+            if RULES[config["name"]].scalars:
                 scalars[index, 0] = float(state.get("step", 0))
             span = slice(model.offsets[index], model.offsets[index + 1])
             for vector, key in zip(vectors, _state_keys(config)):
                 if state.get(key) is not None:
-                    vector[span].view_as(parameter).copy_(state[key])
+                    vector[span].view_as(parameter).copy_(_dequantized(state[key]))
         return vectors, scalars.view(-1).tolist()
 
     def has_state(self, optimizer: Optimizer) -> bool:
@@ -203,7 +170,7 @@ class ServerOptimizer:
     def empty_state(self) -> tuple[torch.Tensor, torch.Tensor]:
         """Returns room for the servers' state in float32: [vectors, model size], and [tensors, scalars]."""
         vectors = max(len(_state_keys(config)) for config in self.configs)
-        scalars = max(_SCALARS[config["name"]] for config in self.configs)
+        scalars = max(RULES[config["name"]].scalars for config in self.configs)
         empty = functools.partial(torch.empty, dtype=torch.float32, device="cpu")
         return empty(vectors, self._model.size), empty(len(self._model.names), scalars)
 
@@ -222,7 +189,7 @@ class ServerOptimizer:
             state: dict[str, Any] = {
                 key: vector[span].view(parameter.shape).clone() for key, vector in zip(_state_keys(config), vectors)
             }
-            if _SCALARS[config["name"]]:
+            if RULES[config["name"]].scalars:
                 steps = scalars[index, 0].clone()
                 state["step"] = math.ceil(steps) if config["name"] == "sparse_adam" else steps
             # Only Adagrad has a state before its first step.
@@ -239,21 +206,15 @@ class ServerOptimizer:
             A value is out of range, or needs state that the servers do not keep.
         """
         groups: list[GroupOptions] = [
-            {**_config_of(optimizer, group), "lr": float(group["lr"])} for optimizer, group in self._all_groups()
+            {**options_of(optimizer, group), "lr": float(group["lr"])} for optimizer, group in self._all_groups()
         ]
         if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
             raise InvalidArgument(
                 f"under {advice.SERVER_OPTION} the optimizer's groups of parameters may not change", WAY_OUT
             )
         self._check_tables(groups)
-        if any(group.get("momentum") and not config["momentum"] for group, config in zip(groups, self.configs)):
-            raise InvalidArgument(
-                "the script has raised SGD's momentum from 0, "
-                f"but under {advice.SERVER_OPTION} the servers keep no velocity for that optimizer",
-                f"give SGD() a momentum above 0 and set it to 0 afterwards, or {WAY_OUT}",
-            )
-        for group in groups:
-            _check_ranges(group)
+        for group, config in zip(groups, self.configs):
+            _check_change(config, group)
         return groups
 
     def with_skipped(self, groups: Sequence[GroupOptions], present: Collection[int]) -> list[Hyperparameters]:
@@ -324,46 +285,27 @@ def _is_fresh(optimizer: Optimizer) -> bool:
     )
 
 
-def _check_ranges(group: GroupOptions) -> None:
-    for key, (min_value, limit) in _RANGES.items():
-        value = group.get(key)
-        if isinstance(value, float) and not min_value <= value < limit:
-            raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {value}",
-                f"check the scheduler, or {WAY_OUT}",
-            )
+def _check_change(first: GroupOptions, group: GroupOptions) -> None:
+    """The servers would refuse the push too, but the script can name the cause."""
+    now = Hyperparameters(**group)
+    key = now.out_of_range() if abs(group["lr"]) < _MAX_RATE else "lr"
+    if key:
+        raise InvalidArgument(
+            f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {group[key]}",
+            f"check the scheduler, or {WAY_OUT}",
+        )
+    if key := now.needing_new_state(Hyperparameters(**first)):
+        raise InvalidArgument(
+            f"the script has turned on the optimizer's {key}, "
+            f"but under {advice.SERVER_OPTION} the servers keep no state for it",
+            f"make the optimizer with {key} and turn it off afterwards, or {WAY_OUT}",
+        )
 
 
 def _state_keys(config: GroupOptions) -> list[str]:
-    """Returns PyTorch's names of the vectors that the servers keep."""
-    if config["name"] == "sgd":
-        return ["momentum_buffer"] if config["momentum"] else []
-    return ["sum"] if config["name"] == "adagrad" else ["exp_avg", "exp_avg_sq"]
+    return Hyperparameters(**config).state_keys()
 
 
-def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> GroupOptions:
-    name = "adamw" if bnb_adam.is_adam(optimizer) else _NAMES.get(type(optimizer))
-    unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
-    if name is None or unknown:
-        kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
-        raise InvalidArgument(
-            f"under {advice.SERVER_OPTION} the servers apply SGD, Adam, AdamW, Adagrad and SparseAdam, and not {kind}",
-            f"leave out {advice.SERVER_OPTION}",
-        )
-    # Where AdamW is a subclass of Adam, only this option tells them apart.
-    if isinstance(optimizer, torch.optim.Adam) and "decoupled_weight_decay" in optimizer.defaults:
-        name = "adamw" if group["decoupled_weight_decay"] else "adam"
-    config = GroupOptions(name=name, weight_decay=float(group.get("weight_decay", 0)))
-    if name == "sgd":
-        config["momentum"] = float(group["momentum"])
-        config["nesterov"] = bool(group["nesterov"] and group["momentum"])
-        return config
-    config["eps"] = float(group["eps"])
-    if name == "adagrad":
-        config["lr_decay"] = float(group["lr_decay"])
-        # PyTorch ignores a group's own value.
-        config["initial_accumulator_value"] = float(optimizer.defaults["initial_accumulator_value"])
-    else:
-        config["beta1"] = float(group["betas"][0])
-        config["beta2"] = float(group["betas"][1])
-    return config
+def _dequantized(values: torch.Tensor) -> torch.Tensor:
+    """torchao keeps its state in subclasses of Tensor."""
+    return values if type(values) is torch.Tensor else values.dequantize()

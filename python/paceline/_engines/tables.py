@@ -10,6 +10,7 @@ from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat
+from paceline._engines.update_rules import rule_of
 from paceline._state.tensors import FlatModel, is_sparse_embedding, parameters_of
 from paceline._state.values import bits_of
 from paceline._worker import PolicyWorker
@@ -21,8 +22,8 @@ _RECENT_STEPS = 2  # A script may change the rows of a step during that step, or
 def find_tables(models: Sequence[torch.nn.Module], optimizers: Sequence[Optimizer]) -> set[torch.Tensor]:
     """Returns the parameters whose gradients are sparse.
 
-    A tied weight gets a dense gradient from its other layer. PyTorch's SparseAdam takes only sparse gradients, and its
-    Adam only dense ones.
+    A tied weight gets a dense gradient from its other layer. PyTorch's SparseAdam takes only sparse gradients, and
+    most of its other optimizers only dense ones.
     """
     sparse: set[torch.Tensor] = set()
     dense: set[torch.Tensor] = set()
@@ -34,7 +35,7 @@ def find_tables(models: Sequence[torch.nn.Module], optimizers: Sequence[Optimize
         own = set(parameters_of(optimizer))
         if isinstance(optimizer, torch.optim.SparseAdam):
             tables |= {parameter for parameter in own if parameter.ndim}
-        elif isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW)):
+        elif (rule := rule_of(optimizer)) and not rule.updates_tables:
             tables -= own
     return {table for table in tables if table.requires_grad}
 

@@ -11,6 +11,7 @@ from paceline._agreement.samples import AUGMENTED
 from paceline._base import advice, environment, versions
 from paceline._base.backend import Backend, Effect, Enrollment, report_unchecked
 from paceline._data.generators import offset_seeds
+from paceline._engines.policy_start import refuse_next_phase
 from paceline._patches import torchrun
 from paceline._state.components import Components
 from paceline._state.replica import Replica
@@ -135,11 +136,7 @@ class Membership:
         if self._enrolled:
             backend = self._enrolled[0]
             if not backend.replicates:
-                raise InvalidArgument(
-                    "the script trains a second time, or trains further parameters, "
-                    f"but under {advice.SERVER_OPTION} the servers hold one fixed model",
-                    f"leave {advice.SERVER_OPTION} out, or start a run for each phase",
-                )
+                refuse_next_phase()
             backend.begin_phase(enrollment, replica)
         else:
             backend = self._connect(setup, enrollment, replica)

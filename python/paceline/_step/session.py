@@ -45,6 +45,7 @@ from paceline._data import sources
 from paceline._data.division import Iteration
 from paceline._data.iterables import RowStream
 from paceline._data.stream import Batch
+from paceline._engines.policy_start import check_early
 from paceline._patches import files
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
@@ -143,6 +144,7 @@ class Session:
         self._check_not_joined()
         for component in objects:
             self.components.add(component)
+        check_early(self.settings, self.components.optimizers, is_later_training=self.setup.phase.training > 0)
         self._update_guard.guard_optimizers()
 
     def compare_frozen(self, prepared: Iterable[object]) -> None:

@@ -30,7 +30,7 @@ Script::Script(const TestScenario& scenario, std::uint32_t rank, core::GradientS
     : options_(*scenario.script), trainer_(source, scenario.dataset_size), info_(trainer_.info()) {
   if (rank < options_.breaks_after.size()) breaks_after_ = options_.breaks_after[rank];
   info_.reads_ahead = options_.reads_ahead;
-  info_.optimizer_configs = {parameter_server::to_protocol(options_.optimizer)};
+  info_.optimizer_configs = {options_.optimizer};
   info_.start =
       cat(R"({"epoch": 0, "step": 0, "batch_size": null, "batch_positions": )", options_.positions,
           R"(, "has_position": )", options_.has_position ? "true" : "false", R"(, "may_count": )",

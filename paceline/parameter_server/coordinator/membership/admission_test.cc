@@ -118,7 +118,7 @@ TEST_F(AdmissionTest, AScriptsOptimizerBecomesThatOfTheServers) {
   servers_in();
   step(core::PeerUp{worker_node({0})});
   protocol::Join join = joining(7, 1);
-  join.optimizer_configs = {to_protocol({.momentum = 0.9}), to_protocol({.name = "adamw"})};
+  join.optimizer_configs = {{.momentum = 0.9}, {.name = "adamw"}};
   join.reads_ahead = 5;
   const auto configured = sent<protocol::Configure>(say(worker_node({0}), join));
   ASSERT_THAT(configured, SizeIs(2));

@@ -37,8 +37,8 @@ Status check_tables(const protocol::Join& join, const optim::OptimizerConfig& of
   for (const Tensor& tensor : join.tensors) {
     if (tensor.kind != TensorKind::Table) continue;
     const bool has_own = tensor.group < join.optimizer_configs.size();
-    const Status ok = optim::check_for_table(
-        has_own ? from_protocol(join.optimizer_configs[tensor.group]) : of_run);
+    const Status ok =
+        optim::check_for_table(has_own ? join.optimizer_configs[tensor.group] : of_run);
     if (!ok) return ok;
   }
   return {};
@@ -170,7 +170,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   }
   if (auto ok = strategy_.check(join); !ok) return ok;
   for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
-    if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
+    if (auto ok = optim::check(optimizer); !ok) return ok;
   }
   if (auto ok = check_tables(join, options_.optimizer); !ok) return ok;
   const bool is_partitioned = !join.partitions.sizes.empty();
@@ -208,7 +208,7 @@ std::vector<std::uint64_t> Roster::cuts() const {
 }
 
 std::vector<protocol::OptimizerConfig> Roster::optimizer_configs() const {
-  return first_.optimizer_configs.empty() ? std::vector{to_protocol(options_.optimizer)}
+  return first_.optimizer_configs.empty() ? std::vector{options_.optimizer}
                                           : first_.optimizer_configs;
 }
 
