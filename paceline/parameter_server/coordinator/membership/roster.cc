@@ -408,13 +408,17 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
   return welcome;
 }
 
-// All models begin alike, so any trusted worker will do. This prefers one of this host.
+// All models begin alike, so any trusted worker will do. This prefers one of this host. But the
+// other workers of a script have audited by now, and the loop's body may have edited their weights.
 std::optional<WorkerId> Roster::choose_initialiser() {
   if (all_initialised() || options_.model_for_servers()) return {};
   if (initialiser_ && is_in(*initialiser_)) return initialiser_;
   auto candidates = members();
+  const WorkerId main = machines_.main();
+  const bool awaits_main = options_.stream_unit == StreamUnit::Batches && main.value < slots() &&
+                           machines_.begins_the_run(main) && is_awaited(main);
   std::erase_if(candidates, [&](WorkerId id) {
-    return !machines_.is_trusted(id) && !machines_.begins_the_run(id);
+    return awaits_main ? id != main : !machines_.is_trusted(id) && !machines_.begins_the_run(id);
   });
   std::stable_partition(candidates.begin(), candidates.end(),
                         [&](WorkerId id) { return !is_remote(id); });

@@ -58,6 +58,14 @@ TEST_F(RosterTest, AsksOneWorkerForTheFirstParametersAndAnotherIfItIsGone) {
   EXPECT_EQ(roster_.choose_initialiser(), WorkerId{1});
 }
 
+TEST_F(RosterTest, OnlyTheMainWorkerGivesTheFirstParametersOfAScriptWhileItIsAwaited) {
+  options_.stream_unit = StreamUnit::Batches;
+  roster_.admit({1}, join(2), Time{});
+  EXPECT_EQ(roster_.choose_initialiser(), std::nullopt);
+  roster_.ended({0});
+  EXPECT_EQ(roster_.choose_initialiser(), WorkerId{1});
+}
+
 // The first worker's model and data are the run's.
 TEST_F(RosterTest, RefusesAnotherModelAndSaysWhatDiffers) {
   come_in();
