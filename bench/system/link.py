@@ -20,7 +20,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 
 _NAMES = {"tcp": "plain TCP", "cipher": "TCP and the cipher", "link": "a link", "requests": "a checkpoint's copy"}
-_PIECE_BYTES = 4 << 20  # As in paceline/runtime/checkpoint_transfer.cc.
+_PIECE_BYTES = 4 << 20  # As in paceline/runtime/host/checkpoint_transfer.cc.
 
 
 def measure(way: str, message_bytes: int, gigabytes: float) -> list[float]:

@@ -6,7 +6,7 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/runtime/worker_program.h"
+#include "paceline/runtime/worker/worker_program.h"
 #include "paceline/trainers/prepared/data_set.h"
 
 namespace paceline::cli {

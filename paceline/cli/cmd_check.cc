@@ -14,7 +14,7 @@
 #include "paceline/launch/own_data.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/parameter_server/push/coded/library.h"
-#include "paceline/runtime/role_process.h"
+#include "paceline/runtime/child/role_process.h"
 #include "paceline/sync/registry.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"

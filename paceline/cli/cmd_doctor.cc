@@ -16,7 +16,7 @@
 #include "paceline/launch/python.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/os/process.h"
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 
 namespace paceline::cli {
 namespace {

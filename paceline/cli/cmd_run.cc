@@ -9,7 +9,7 @@
 #include "paceline/launch/environment.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/starting.h"
-#include "paceline/runtime/run_process.h"
+#include "paceline/runtime/child/run_process.h"
 
 namespace paceline::cli {
 namespace {

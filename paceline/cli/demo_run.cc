@@ -10,7 +10,7 @@
 #include "paceline/os/events.h"
 #include "paceline/os/process.h"
 #include "paceline/os/terminal.h"
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {

@@ -4,7 +4,7 @@
 #include <string>
 
 #include "paceline/cli/commands.h"
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {

@@ -20,7 +20,7 @@
 #include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
-#include "paceline/runtime/role_process.h"
+#include "paceline/runtime/child/role_process.h"
 #include "paceline/store/accepted_differences.h"
 
 namespace paceline::cli {

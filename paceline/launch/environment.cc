@@ -5,7 +5,7 @@
 #include <cstdlib>
 #include <string_view>
 
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 
 namespace paceline::launch {
 namespace {

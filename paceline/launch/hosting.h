@@ -11,7 +11,7 @@
 #include "paceline/launch/job_folder.h"
 #include "paceline/launch/rendezvous.h"
 #include "paceline/monitoring/server/monitor.h"
-#include "paceline/runtime/host.h"
+#include "paceline/runtime/host/host.h"
 #include "paceline/store/run_spec.h"
 
 // `train`, `run` and `join` start this machine's agent through host_run().

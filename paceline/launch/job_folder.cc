@@ -11,7 +11,7 @@
 #include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/untrusted_path.h"
-#include "paceline/runtime/run_process.h"
+#include "paceline/runtime/child/run_process.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::launch {

@@ -9,7 +9,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/console/terminal.h"
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::launch {

@@ -3,7 +3,7 @@
 #include <string>
 
 #include "paceline/core/run_stats.h"
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 #include "paceline/store/run_folder.h"
 
 // A run resumes from a checkpoint of its first machine. If the machines share no disk, another one

@@ -14,7 +14,7 @@
 #include "paceline/launch/rendezvous.h"
 #include "paceline/net/address.h"
 #include "paceline/os/interfaces.h"
-#include "paceline/runtime/port.h"
+#include "paceline/runtime/host/port.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/sync/registry.h"
 

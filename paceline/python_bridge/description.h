@@ -10,7 +10,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/runtime/role_process.h"
+#include "paceline/runtime/child/role_process.h"
 
 namespace paceline::protocol {
 

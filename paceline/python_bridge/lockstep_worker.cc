@@ -2,7 +2,7 @@
 
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/description.h"
-#include "paceline/runtime/worker_gpu.h"
+#include "paceline/runtime/worker/worker_gpu.h"
 
 namespace paceline::python_bridge {
 namespace {

@@ -14,9 +14,9 @@
 #include "paceline/base/text.h"
 #include "paceline/base/wait.h"
 #include "paceline/lockstep/worker/worker.h"
-#include "paceline/runtime/gpu_failure.h"
-#include "paceline/runtime/run_process.h"
-#include "paceline/runtime/watchdog.h"
+#include "paceline/runtime/child/gpu_failure.h"
+#include "paceline/runtime/child/run_process.h"
+#include "paceline/runtime/worker/watchdog.h"
 
 namespace paceline::python_bridge {
 

@@ -6,8 +6,8 @@
 #include "paceline/parameter_server/data_set.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/python_bridge/description.h"
-#include "paceline/runtime/run_process.h"
-#include "paceline/runtime/watchdog.h"
+#include "paceline/runtime/child/run_process.h"
+#include "paceline/runtime/worker/watchdog.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::python_bridge {

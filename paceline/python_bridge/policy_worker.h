@@ -10,7 +10,7 @@
 #include <vector>
 
 #include "paceline/python_bridge/exchange.h"
-#include "paceline/runtime/role_process.h"
+#include "paceline/runtime/child/role_process.h"
 
 namespace paceline::python_bridge {
 

@@ -97,7 +97,7 @@ def describe_gpu() -> str:
     """Returns lines about the open GPU's compiler and its pinned memory."""
 
 def share_gpu(peak: int, held: int) -> None:
-    """See `share_model_gpu` in paceline/runtime/worker_gpu.h."""
+    """See `share_model_gpu` in paceline/runtime/worker/worker_gpu.h."""
 
 class Stop:
     """Why the run has ended for this worker."""
@@ -153,7 +153,7 @@ class Activity(enum.Enum):
     COMPUTING = 2
 
 class Watchdog:
-    """See paceline/runtime/watchdog.h."""
+    """See paceline/runtime/worker/watchdog.h."""
 
     @staticmethod
     def instance() -> Watchdog: ...
@@ -170,7 +170,7 @@ class Watchdog:
     def release(self) -> None: ...
 
 class TelemetrySender:
-    """See paceline/runtime/telemetry.h."""
+    """See paceline/runtime/worker/telemetry.h."""
 
     @staticmethod
     def instance() -> TelemetrySender: ...
@@ -722,7 +722,7 @@ class PolicyWorker:
         """The answer to `fetch_optimizer` has the parameters too."""
 
 class DataSetClient:
-    """See paceline/runtime/data_set_client.h."""
+    """See paceline/runtime/worker/data_set_client.h."""
 
     @staticmethod
     def start(from_agent: int, rank: int, machine: bytes, names: Sequence[str], sizes: Sequence[int], is_named: bool, totals: Sequence[Sequence[tuple[str, str, Sequence[float]]]]) -> DataSetClient: ...

@@ -1,8 +1,8 @@
 // The live processor's GPU. A worker opens it by itself, when it joins a run.
 
 #include "paceline/core/server_placement.h"
-#include "paceline/runtime/kernel_check.h"
-#include "paceline/runtime/worker_gpu.h"
+#include "paceline/runtime/child/kernel_check.h"
+#include "paceline/runtime/worker/worker_gpu.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {
@@ -51,7 +51,7 @@ void bind_gpu(nb::module_& module) {
       [](std::uint64_t peak, std::uint64_t held) {
         runtime::share_model_gpu({{peak, held}});
       },
-      "peak"_a, "held"_a, kNoGil, "See `share_model_gpu` in paceline/runtime/worker_gpu.h.");
+      "peak"_a, "held"_a, kNoGil, "See `share_model_gpu` in paceline/runtime/worker/worker_gpu.h.");
 }
 
 }  // namespace paceline::python

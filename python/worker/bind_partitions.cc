@@ -2,7 +2,7 @@
 
 #include "paceline/core/sample_order.h"
 #include "paceline/protocol/validate.h"
-#include "paceline/runtime/data_set_client.h"
+#include "paceline/runtime/worker/data_set_client.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {
@@ -35,7 +35,8 @@ TotalFields fields_of(const protocol::Totals& totals) {
 }
 
 void bind_client(nb::module_& module) {
-  nb::class_<DataSetClient>(module, "DataSetClient", "See paceline/runtime/data_set_client.h.")
+  nb::class_<DataSetClient>(module, "DataSetClient",
+                            "See paceline/runtime/worker/data_set_client.h.")
       .def_static(
           "start",
           [](int from_agent, std::uint32_t rank, const nb::bytes& machine, const Names& names,

@@ -1,7 +1,7 @@
 // paceline/python_bridge/exchange.h and policy_worker.h explain these methods.
 
 #include "paceline/python_bridge/policy_worker.h"
-#include "paceline/runtime/watchdog.h"
+#include "paceline/runtime/worker/watchdog.h"
 #include "paceline/sync/registry.h"
 #include "python/worker/module.h"
 #include "python/worker/tensor_list.h"

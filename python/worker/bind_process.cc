@@ -6,10 +6,10 @@
 #include "paceline/base/text.h"
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/os/self.h"
+#include "paceline/runtime/child/run_process.h"
 #include "paceline/runtime/job.h"
-#include "paceline/runtime/run_process.h"
-#include "paceline/runtime/telemetry.h"
-#include "paceline/runtime/watchdog.h"
+#include "paceline/runtime/worker/telemetry.h"
+#include "paceline/runtime/worker/watchdog.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {
@@ -108,7 +108,8 @@ void bind_watchdog(nb::module_& module) {
       .value("WAITING", Watchdog::Kind::Waiting)
       .value("LOADING", Watchdog::Kind::Loading)
       .value("COMPUTING", Watchdog::Kind::Computing);
-  nb::class_<Watchdog>(module, "Watchdog", nb::never_destruct(), "See paceline/runtime/watchdog.h.")
+  nb::class_<Watchdog>(module, "Watchdog", nb::never_destruct(),
+                       "See paceline/runtime/worker/watchdog.h.")
       .def_static("instance", &Watchdog::instance, nb::rv_policy::reference)
       .def_static("stack_signal", &os::stack_signal)
       // It blocks during a restart, while another thread needs the GIL to give the replica.
@@ -120,7 +121,7 @@ void bind_watchdog(nb::module_& module) {
 
 void bind_telemetry(nb::module_& module) {
   nb::class_<TelemetrySender>(module, "TelemetrySender", nb::never_destruct(),
-                              "See paceline/runtime/telemetry.h.")
+                              "See paceline/runtime/worker/telemetry.h.")
       .def_static("instance", &TelemetrySender::instance, nb::rv_policy::reference)
       .def(
           "add",

@@ -1,7 +1,7 @@
 #include "python/worker/tensor_list.h"
 
 #include "paceline/base/text.h"
-#include "paceline/runtime/live_processor.h"
+#include "paceline/runtime/child/live_processor.h"
 
 namespace paceline::python {
 namespace {

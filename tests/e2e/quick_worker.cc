@@ -32,7 +32,7 @@
 #include <unistd.h>
 
 #include "paceline/base/text.h"
-#include "paceline/runtime/role_process.h"
+#include "paceline/runtime/child/role_process.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/eigen/native_source.h"
 

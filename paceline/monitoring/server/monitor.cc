@@ -13,8 +13,8 @@
 #include "paceline/os/interfaces.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/secret_file.h"
-#include "paceline/runtime/control.h"
-#include "paceline/runtime/request_handler.h"
+#include "paceline/runtime/client/control.h"
+#include "paceline/runtime/host/request_handler.h"
 
 namespace paceline::monitoring {
 

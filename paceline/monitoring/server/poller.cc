@@ -7,7 +7,7 @@
 #include "paceline/base/wait.h"
 #include "paceline/monitoring/report/outdated.h"
 #include "paceline/monitoring/server/background.h"
-#include "paceline/runtime/control.h"
+#include "paceline/runtime/client/control.h"
 
 namespace paceline::monitoring {
 namespace {

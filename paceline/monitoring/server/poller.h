@@ -8,7 +8,7 @@
 
 #include "paceline/monitoring/server/monitor.h"
 #include "paceline/net/gateway.h"
-#include "paceline/runtime/frame_log.h"
+#include "paceline/runtime/client/frame_log.h"
 
 namespace paceline::monitoring {
 

@@ -9,7 +9,7 @@
 
 #include "paceline/base/copy.h"
 #include "paceline/base/text.h"
-#include "paceline/runtime/live_processor.h"
+#include "paceline/runtime/child/live_processor.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::worker {

@@ -3,7 +3,7 @@
 #include <functional>
 #include <memory>
 
-#include "paceline/runtime/worker_program.h"
+#include "paceline/runtime/worker/worker_program.h"
 #include "paceline/worker.h"
 
 namespace paceline::worker {

@@ -23,7 +23,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/library.h"
 #include "paceline/processing/tensor_list.h"
-#include "paceline/runtime/worker_gpu.h"
+#include "paceline/runtime/worker/worker_gpu.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::trainers {

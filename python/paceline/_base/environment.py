@@ -172,7 +172,7 @@ def program() -> str:
 
 
 def machine_name() -> str:
-    """Returns this machine's name for all messages, as `machine_name` in paceline/runtime/control.h does."""
+    """Returns this machine's name for all messages, as `machine_name` in paceline/runtime/client/control.h does."""
     return (os.environ.get("PACELINE_NAME") or os.uname().nodename)[:LONGEST_NAME]
 
 

@@ -1,5 +1,5 @@
 """Tells the run when the script waits for its loader, and rescues a script that hangs.
-paceline/runtime/watchdog.h explains it.
+paceline/runtime/worker/watchdog.h explains it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Gives each value that a script logs its step and its weight, and tells the run about this worker.
 
-paceline/runtime/telemetry.h sends the values, and paceline/monitoring/report/observer/metric_means.h averages
+paceline/runtime/worker/telemetry.h sends the values, and paceline/monitoring/report/observer/metric_means.h averages
 them over the workers.
 """
 

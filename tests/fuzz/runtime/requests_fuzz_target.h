@@ -4,8 +4,8 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/printable.h"
+#include "paceline/runtime/client/requests.h"
 #include "paceline/runtime/job.h"
-#include "paceline/runtime/requests.h"
 
 namespace paceline::runtime::fuzzing {
 
