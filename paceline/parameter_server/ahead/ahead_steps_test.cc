@@ -81,7 +81,7 @@ TEST_F(AheadStepsTest, EachPassSeesThePulledWeightsAndAllGradientsThatTheyLack) 
 }
 
 TEST_F(AheadStepsTest, APushHasTheMeanRateOfItsPasses) {
-  trainer.groups = {{1, to_protocol({})}};
+  trainer.groups = {{1, OptimizerConfig{}}};
   compute(1, 1);
   trainer.groups[0].rate = 0.5F;
   compute(3, 1);
