@@ -98,6 +98,12 @@ def test_bsp_ends_at_the_weights_and_the_state_of_plain_python_and_sends_only_ro
     assert summary["bytes"]["pulled"] < 2 * (model_bytes + 3 * row_bytes)
 
 
+def test_a_registered_count_survives_between_two_optimizers(tmp_path):
+    text = job("two").replace("optimizer.step()", "state.calls += 1; optimizer.step()")
+    done = run(tmp_path, script(f"state = paceline.state(calls=0){text}") + "print(state.calls)", "--sync", "bsp")
+    assert done.stdout.split() == ["60"], done.stderr
+
+
 def test_tables_stay_exact_beside_compressed_dense_layers(tmp_path):
     """The head does not move, so its compression cannot change the gradients of the tables."""
     text = job("[optim.SGD([dict(params=tables), dict(params=head, lr=0)], lr=0.3)]")

@@ -75,6 +75,7 @@ class VariableKeeper(Watcher):
         self._leads = session.setup.settings.is_main_now and not session.setup.settings.starts_late
         self._share_at = 0.0  # By `time.monotonic`.
         self._counted: dict[str, int] = {}  # Counters that a discarded window has raised by 1, with their old values.
+        self._stepped: set[torch.optim.Optimizer] = set()  # Optimizers that the script has called in this window.
 
     @property
     def is_used(self) -> bool:
@@ -293,7 +294,8 @@ class VariableKeeper(Watcher):
         # After a fault, a worker may train several parts of a step. Under BSP, only the last one sees the new weights.
         own = session.cursor.progress.run_start + window.assignment.parts[0].step
         is_synchronous = traits_of(session.setup.settings.policy).applies_whole_supersteps
-        if is_synchronous and step.has_updated and session.replica.next_own_step == own:
+        has_pushed = step.has_updated and not 0 < len(self._stepped) < len(session.replica.optimizers)
+        if is_synchronous and has_pushed and session.replica.next_own_step == own:
             return False
         return window.counts or own == self._saved.position.step
 
@@ -318,6 +320,7 @@ class VariableKeeper(Watcher):
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The step may have failed by now."""
+        self._stepped.add(optimizer)
         if step is self._step and not self._counts(step):
             for state, assigned in zip(self._states, self._assigned):
                 for name, value in vars(state).copy().items():
@@ -325,6 +328,7 @@ class VariableKeeper(Watcher):
                         variables.discard(state, name, kept, value)
 
     def after_window(self, step: Step) -> None:
+        self._stepped.clear()
         if step is not self._step:  # The script has not seen this window.
             return
         assert self._saved
