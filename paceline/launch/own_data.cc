@@ -117,7 +117,8 @@ StepDefaults step_defaults(const store::RunSpec& spec, std::uint64_t rows, bool 
   constexpr std::uint64_t kMinBatchSize = 4;
   // A push costs more than the gradient of a few rows, so a large table gets larger batches.
   const auto usual = std::clamp<std::uint64_t>(rows / 100, 8, has_images ? 32 : 256);
-  const double lr = has_images ? 0.001 : 0.003;
+  const double usual_lr = has_images ? 0.001 : 0.003;
+  const double lr = spec.optimizer.config.name == "adadelta" ? 1 : usual_lr;  // It scales itself.
   if (!spec.splits_data()) return {usual, lr};
   // A step has one batch for each partition. Many partitions get smaller batches, so that an epoch
   // keeps its number of steps. The learning rate follows the step's size, as with sqrt_workers.
