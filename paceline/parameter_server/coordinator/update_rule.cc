@@ -10,8 +10,8 @@ namespace {
 // single plain push brings its norm. For any other mean, DecisionLog gets the norm from the
 // servers.
 //
-// Merged pushes spare the servers that pass. The mean of their norms is at least the norm of their
-// mean, and scales them about as much as their own updates would.
+// Merged pushes spare the servers that pass. At equal rates, the mean of their norms is at least
+// the norm of their mean. It scales them about as much as their own updates would.
 void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes, float max_norm,
                   bool is_merged) {
   if (update.weight == 0) return;
