@@ -79,6 +79,14 @@ TEST(Ahead, NobodyComputesAheadWithoutAGainOrAPrediction) {
   EXPECT_EQ(run_well(adagrad).passes_ahead, 0U);
 }
 
+TEST(Ahead, AWorkerWaitsIfItsPredictionWouldCostAsMuchAsTheExchange) {
+  TestScenario scenario = sites("asp", milliseconds(3));
+  scenario.run.workers = scenario.run.quorum.machines = scenario.agent.min_machines = 2;
+  scenario.hosts.resize(2);
+  scenario.update_time = milliseconds(40);
+  EXPECT_LT(run_well(scenario).passes_ahead, 10U) << "the run first measures an update";
+}
+
 TEST(Ahead, TheCheckerFailsIfAWorkerComputesFurtherThanItsBound) {
   const auto pass = [](Step step, Step weights) {
     return core::Compute{.step = step, .count = 8, .heads = {{.step = weights}}};

@@ -18,6 +18,12 @@ bool has_predictable_updates(const LookaheadChoice::Parts& parts) {
          std::ranges::all_of(parts.roster.optimizer_configs(), optim::is_predictable);
 }
 
+// Returns the share of a distant worker's exchange that computing ahead would save. A prediction
+// makes an update, and its rebase and its mean take as long again.
+double saved_share(double exchange, Duration update) {
+  return exchange > 0 ? 1 - 2 * to_seconds(update) / exchange : 1;
+}
+
 }  // namespace
 
 LookaheadChoice::LookaheadChoice(const Parts& parts)
@@ -41,7 +47,10 @@ std::uint64_t LookaheadChoice::passes_per_push(WorkerId worker) const {
     const std::optional<core::LinkStats>& link = parts_.stats.workers[worker.value].link;
     return link && link->round_trip > kDistant ? 2 : 0;
   }
-  if (wait < kNoticeableWait) return 0;
+  const double exchange = parts_.stats.workers[worker.value].cost.exchange;
+  const double saved =
+      parts_.queue.is_overloaded() ? 1 : saved_share(exchange, parts_.queue.update_time());
+  if (saved * wait < kNoticeableWait) return 0;
   return static_cast<std::uint64_t>(std::min(std::ceil(kJitter * wait), double{kMaxPassesPerPush}));
 }
 
