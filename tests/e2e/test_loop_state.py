@@ -92,7 +92,7 @@ def result_in(folder):
     return json.loads((folder / "result.json").read_text()), torch.load(folder / "best.pt")
 
 
-def check_like_plain_python(folder, done, **variables):
+def check_like_plain_python(folder, done, doubts=(), **variables):
     assert done.returncode == 0, done.stderr
     (plain := folder / "plain").mkdir()
     environment = os.environ | variables | {"PYTHONPATH": str(BUILD / "python")}
@@ -102,7 +102,7 @@ def check_like_plain_python(folder, done, **variables):
     torch.testing.assert_close((result, best), (expected, expected_best), rtol=1e-2, atol=1e-3)
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
     # On a busy machine, the run may end before an audit has a result.
-    assert {reason["kind"] for reason in summary["differences"] + summary["unchecked"]} <= {"slicing"}
+    assert {reason["kind"] for reason in summary["differences"] + summary["unchecked"]} <= {"slicing", *doubts}
 
 
 def run(folder, options, **variables):
@@ -122,7 +122,9 @@ def run(folder, options, **variables):
 def test_the_loop_survives_a_lost_worker_and_a_lost_main_worker(tmp_path, engine, faults):
     done = run(tmp_path, ["-np", 3, *ENGINES[engine]], LOOP="while", FAULTS=faults)
     assert (tmp_path / faults.split()[-1]).exists()
-    check_like_plain_python(tmp_path, done, LOOP="while")
+    # A worker that comes back while the main one is away gets no variables from it, and the run says so.
+    doubts = ["variables"] if engine == "bsp" and len(faults.split()) > 1 else []
+    check_like_plain_python(tmp_path, done, doubts, LOOP="while")
 
 
 @pytest.mark.parametrize(
