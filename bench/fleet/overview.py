@@ -81,7 +81,7 @@ def headline_table(results: Results) -> str:
 
     rows = [row for row in REAL_SIZE_ROWS.values() if not row.methods[LOCKSTEP[0]].lacks_autocast]
     lines = [[row.title, *(best_text(row, method) for method in HEADLINE_METHODS)] for row in rows]
-    return live.table(["speed-up", *HEADLINE_METHODS], lines)
+    return live.table(["best speed-up", *HEADLINE_METHODS], lines)
 
 
 def summary(results: Results) -> str:
