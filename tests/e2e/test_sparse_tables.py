@@ -100,8 +100,8 @@ def test_bsp_ends_at_the_weights_and_the_state_of_plain_python_and_sends_only_ro
 
 def test_a_registered_count_survives_between_two_optimizers(tmp_path):
     text = job("two").replace("optimizer.step()", "state.calls += 1; optimizer.step()")
-    done = run(tmp_path, script(f"state = paceline.state(calls=0){text}") + "print(state.calls)", "--sync", "bsp")
-    assert done.stdout.split() == ["60"], done.stderr
+    done = run(tmp_path, script(f"state = paceline.state(calls=1){text}") + "print(state.calls)", "--sync", "bsp")
+    assert done.stdout.split() == ["61"], done.stderr
 
 
 def test_tables_stay_exact_beside_compressed_dense_layers(tmp_path):
