@@ -6,6 +6,7 @@
 #include <boost/asio/post.hpp>
 
 #include "paceline/base/text.h"
+#include "paceline/net/pool.h"
 #include "paceline/net/tls_stream.h"
 #include "paceline/os/peer_memory.h"
 
@@ -141,20 +142,25 @@ void Connection::take_frames() {
 
 // ---- writing ----
 
-void Connection::send(std::string head, Payload payload) {
+void Connection::send(std::string head, Payload payload, os::Fd handle) {
   if (state_ == State::Closed || state_ == State::Leaving) return;
   if (outbox_.empty()) written_at_ = Clock::now();
   queued_bytes_ += head.size() + size_of(payload);
-  outbox_.push_back({std::move(head), std::move(payload)});
+  outbox_.push_back({std::move(head), std::move(payload), std::move(handle)});
   write_next();
 }
 
-// A handle goes with the next write. That write must hold the frame too, or handles would pile up
-// at the peer.
-bool Connection::share(const Payload& payload) {
-  constexpr std::size_t kMaxAhead = 4096;  // bytes
-  const bool is_next = queued_bytes_ <= kMaxAhead && 2 * outbox_.size() < kMaxBuffers;
-  return size_of(payload) > 0 && is_next && local_.share(*payload);
+// The bounds of the queue count only copies. So a peer that does not read gets copies after one
+// large payload, or after the buckets of a large tensor.
+os::Fd Connection::share(const Payload& payload) {
+  constexpr std::size_t kMaxSharedBytes = 128U << 20U;
+  if (size_of(payload) == 0 || !is_local()) return {};
+  const auto has_handle = [](const Outgoing& queued) { return queued.handle.is_open(); };
+  if (local_.is_peer_reading() && std::ranges::none_of(outbox_, has_handle)) unread_shared_ = 0;
+  if (unread_shared_ >= kMaxSharedBytes) return {};
+  os::Fd handle = Pool::share(*payload);
+  if (handle.is_open()) unread_shared_ += size_of(payload);
+  return handle;
 }
 
 void Connection::write_next() {
@@ -166,8 +172,11 @@ void Connection::write_next() {
     skip -= n;
     if (size > n) gathered_.emplace_back(static_cast<const std::byte*>(data) + n, size - n);
   };
-  for (const Outgoing& next : outbox_) {
+  for (Outgoing& next : outbox_) {
     if (gathered_.size() + 2 > kMaxBuffers) break;
+    // A handle's frame begins a write, so that handles do not pile up at the peer.
+    if (next.handle.is_open() && !gathered_.empty()) break;
+    if (next.handle.is_open()) local_.attach(std::move(next.handle));
     gather(next.head.data(), next.head.size());
     if (next.payload) gather(next.payload->bytes().data(), next.payload->bytes().size());
   }

@@ -74,10 +74,10 @@ class Connection : public std::enable_shared_from_this<Connection> {
   // Returns who the other side claims to be. The claim is proven once the connection is up.
   NodeId peer() const { return peer_; }
 
-  // Sends a frame's header and head, and then its payload.
-  void send(std::string head, Payload payload);
-  // Returns true if the peer will read the payload from shared memory. The next frame must say so.
-  bool share(const Payload& payload);
+  // Sends a frame's header and head, and then its payload or the handle from share().
+  void send(std::string head, Payload payload, os::Fd handle = {});
+  // Returns a handle to the payload's shared memory, or a closed one if the peer needs a copy.
+  os::Fd share(const Payload& payload);
   bool is_local() const { return local_.carries_handles(); }
   BucketSender& buckets_out() { return buckets_out_; }
   BucketReceiver& buckets_in() { return buckets_in_; }
@@ -106,6 +106,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   struct Outgoing {
     std::string head;
     Payload payload;
+    os::Fd handle;
   };
 
   Stream& stream() { return remote_ ? *remote_ : local_; }
@@ -143,6 +144,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
 
   std::deque<Outgoing> outbox_;
   std::size_t queued_bytes_ = 0;
+  std::size_t unread_shared_ = 0;  // Bytes shared since the peer was last seen to read.
   std::size_t front_written_ = 0;  // Bytes of outbox_.front() already written.
   bool writing_ = false;
   std::vector<asio::const_buffer> gathered_;

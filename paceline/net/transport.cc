@@ -438,8 +438,10 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
              bytes_text(static_cast<double>(link.queued_bytes())), ") wait for it")});
   }
   counters_.payload_bytes_out += payload_bytes;
-  if (link.share(payload))
-    return link.send(protocol::encode_frame(message, payload_bytes, true), nullptr);
+  if (os::Fd handle = link.share(payload); handle.is_open()) {
+    return link.send(protocol::encode_frame(message, payload_bytes, true), nullptr,
+                     std::move(handle));
+  }
   link.send(std::move(head), payload_bytes > 0 ? std::move(payload) : nullptr);
 }
 

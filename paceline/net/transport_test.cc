@@ -104,7 +104,7 @@ TEST(TransportContract, CarriesPayloadsOfAnySizeWhole) {
     }
     EXPECT_EQ(node->counters().payload_bytes_in, bytes);
     EXPECT_EQ(node->counters().payload_bytes_out, bytes);
-    const std::size_t copied = bytes - kSizes[0];
+    const std::size_t copied = bytes - kSizes[0] - kSizes[8];
     EXPECT_GT(node->counters().bytes_in, copied);
     EXPECT_LT(node->counters().bytes_in, copied + 10'000);
     EXPECT_TRUE(node->wait([&] { return node->counters().bytes_out > copied; }));
@@ -649,7 +649,7 @@ TEST_F(StalledPeer, ThatFalselyClaimsSharedMemoryLosesItsLink) {
   EXPECT_THAT(server.reasons()[0], HasSubstr("without its shared memory"));
 }
 
-TEST(SharedPayloads, ToAFrozenPeerAreFewAndOutliveTheSender) {
+TEST(SharedPayloads, ToAFrozenPeerCoverABurstAreBoundedAndOutliveTheSender) {
   Node server(options_of(kServer));
   auto worker = std::make_unique<Node>(options_of(kWorker));
   worker->connect(kServer, server.listen(testing::unix_address()));
@@ -657,8 +657,8 @@ TEST(SharedPayloads, ToAFrozenPeerAreFewAndOutliveTheSender) {
   ASSERT_TRUE(server.wait_for_event("up worker 3"));
   std::promise<void> go_on;
   ASSERT_TRUE(server.loop.post([wait = go_on.get_future().share()] { wait.wait(); }));
-  constexpr std::size_t kSize = 2'100'000;
-  constexpr std::size_t kCount = 20;
+  constexpr std::size_t kSize = 8U << 20U;
+  constexpr std::size_t kCount = 26;
   for (std::size_t i = 0; i < kCount; ++i) {
     worker->send(kServer, protocol::Probe{i}, random_payload(worker->pool, kSize, i));
   }
@@ -666,8 +666,8 @@ TEST(SharedPayloads, ToAFrozenPeerAreFewAndOutliveTheSender) {
   ASSERT_TRUE(server.wait_for_messages(kCount));
   worker.reset();
   const std::size_t shared = kCount - server.counters().bytes_in / kSize;
-  EXPECT_GE(shared, 1U);
-  EXPECT_LE(shared, kCount / 2);
+  EXPECT_GE(shared, 16U);
+  EXPECT_LE(shared, 16U + 7) << "128 MiB, after the writes that a reading peer may have left";
   for (std::size_t i = 0; i < kCount; ++i) {
     EXPECT_TRUE(same_bytes(server.got()[i].payload, random_payload(server.pool, kSize, i))) << i;
   }

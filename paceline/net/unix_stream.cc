@@ -6,7 +6,6 @@
 #include <boost/asio/error.hpp>
 #include <boost/asio/post.hpp>
 
-#include "paceline/net/pool.h"
 #include "paceline/os/file.h"
 #include "paceline/os/socket.h"
 
@@ -54,15 +53,9 @@ void UnixStream::write_some(std::span<const asio::const_buffer> buffers, IoDone 
       Socket::wait_write, [this, buffers] { return send(buffers); }, std::move(done));
 }
 
-// A peer that does not read gets copies, because the bounds of the queue count only those.
-bool UnixStream::share(const Buffer& buffer) {
-  if (!carries_handles_ || outgoing_.is_open()) return false;
-  os::Fd handle = Pool::share(buffer);
-  if (!handle.is_open()) return false;
+bool UnixStream::is_peer_reading() {
   const auto unread = os::unread_by_peer(socket().native_handle());
-  if (!unread || *unread > kMaxUnread) return false;
-  outgoing_ = std::move(handle);
-  return true;
+  return unread && *unread <= kMaxUnread;
 }
 
 os::Fd UnixStream::take_handle() {

@@ -36,8 +36,8 @@ class UnixStream final : public Stream {
   Socket& socket() { return socket_; }
 
   bool carries_handles() const { return carries_handles_; }
-  // Returns true if a handle to the buffer's shared memory goes to the peer with the next write.
-  bool share(const Buffer& buffer);
+  bool is_peer_reading();  // It has read all but the last few writes.
+  void attach(os::Fd handle) { outgoing_ = std::move(handle); }  // It goes with the next write.
   // Returns the oldest handle that the peer has sent, or a closed one if there is none.
   os::Fd take_handle();
 
@@ -53,7 +53,7 @@ class UnixStream final : public Stream {
   bool has_written_ = false;
   bool has_read_ = false;
   bool carries_handles_ = false;
-  os::Fd outgoing_;  // Handle that goes with the next write.
+  os::Fd outgoing_;
   std::deque<os::Fd> handles_;
 };
 

@@ -148,7 +148,7 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   return result;
 }
 
-// A link passes only two handles of shared memory at once. It would copy a third bucket.
+// With two buckets at once, the coordinator needs few buffers, and a link shares them at any size.
 std::optional<Spread> within_host(const PlannerInput& input, Encoding encoding) {
   if (input.bytes(encoding) < kHostBuckets * kMinHostBucketBytes) return std::nullopt;
   const double floats = input.float32_bytes / sizeof(float);
