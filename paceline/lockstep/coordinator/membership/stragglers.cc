@@ -92,9 +92,12 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   if (member.state == MemberState::Recalled || member.is_leaving) return HUGE_VAL;
   if (member.has_left_loop()) return 0;
   const double link = run_.links.of(worker).seconds(job_.planner_input.bytes(job_.plan.encoding));
-  if (is_optional(worker, wait)) {  // After the Commit, the mean is on its way to the worker.
+  // After the Commit, the mean is on its way to the worker. If the others went on, they would train
+  // alone while it is measured, and it would then need a state transfer.
+  if (is_optional(worker, wait)) {
     const double waited = to_seconds(run_.out.now() - timer_->first_since);
-    return kGraceSeconds - waited + (wait.audit_seconds ? 0 : 2 * link);
+    const double after_commit = 2 * link + replication_.copy_seconds(worker);
+    return kGraceSeconds - waited + (wait.audit_seconds ? 0 : after_commit);
   }
   // The worker was late twice without a step in between, so it has probably become slow. The run
   // can measure its new speed only if it waits for a few of its steps.

@@ -29,6 +29,22 @@ TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker)
   EXPECT_EQ(milliseconds_waited(), 1000);
 }
 
+TEST_F(StragglersTest, AnUnmeasuredWorkerGetsTheTimeOfAStateTransferAfterTheCommit) {
+  protocol::Enroll script = job.script;
+  script.auditing.is_possible = true;
+  Job large{script, run};
+  large.planner_input.float32_bytes = 5e9;
+  const Replication copies{run, large, {run, script, std::nullopt}};
+  Stragglers timer{run, large, copies};
+  const Wait report{.ready = {{kMain, 0.04}, {kSecond, 0.04}}, .awaited = {kThird}};
+  const double link = run.links.of(kThird).seconds(5e9);
+  ASSERT_FALSE(timer.is_overdue(report));
+  wait(from_seconds(1 + 2 * link));
+  EXPECT_FALSE(timer.is_overdue(report));
+  wait(from_seconds(copies.copy_seconds(kThird)));
+  EXPECT_TRUE(timer.is_overdue(report));
+}
+
 TEST_F(StragglersTest, OnlyAnAbortedStepCountsAsLostWork) {
   stragglers.begin_stall({.ready = {{kMain, 2}}, .awaited = {kSecond}});
   stragglers.begin_stall({.ready = {{kMain, 2}}, .awaited = {kThird}, .is_in_step = true});
