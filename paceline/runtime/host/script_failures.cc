@@ -46,7 +46,9 @@ std::vector<std::string> ScriptFailures::unseen_lines(const View& view) const {
 void ScriptFailures::add_to(core::RunStats& stats) const {
   for (const cluster::ScriptFailure& failure : all_) {
     const auto is_same = [&](const core::Failure& known) {
-      return known.node == failure.node && quotes(known.text, failure.why);
+      // The text of a lack of memory has the batch's size in place of the exception.
+      return known.node == failure.node &&
+             (known.cause == core::FailureCause::Memory || quotes(known.text, failure.why));
     };
     if (std::ranges::any_of(stats.failures, is_same)) continue;
     core::Failure late = core::failure_of(failure.node, core::FailureCause::Error, failure.why);
