@@ -73,7 +73,7 @@ Compression CompressionChoice::for_link(Time now, const PushId& push) {
   const double tolerated = std::max(kMinSeconds, kMaxShare * step_seconds(worker));
   LinkTrial::State state = LinkTrial::State::Float32;
   if (link->bytes_per_second <= kFastLink && seconds >= tolerated)
-    state = trials_[worker].release(now, push.step, {seconds, tolerated});
+    state = trials_[worker].release(now, push.step, {seconds, tolerated, 2 * link->round_trip});
   if (state == LinkTrial::State::Float32) note_fast_link(worker);
   if (state != LinkTrial::State::Quantized) return Compression::Float32;
   note_slow_link(worker, seconds);

@@ -24,12 +24,15 @@ LinkTrial::State LinkTrial::release(Time now, Step step, Cost cost) {
   return state_;
 }
 
-// Quick quantized exchanges refute a bad prediction, and so bring the trial forward.
+// Quick quantized exchanges refute a bad prediction, and so bring the trial forward. So do
+// exchanges that are far slower than their bytes, because float32 saves the codec's kernels.
 bool LinkTrial::is_trial_due(Time now, Cost cost) const {
   constexpr double kBudget = 0.01;
   constexpr double kExtraBytes = 7;  // Of float32, for each quantized byte.
   if (quantized_.size() < kTrialSteps) return false;
-  const double expected = std::min(cost.predicted, kExtraBytes * std::ranges::min(quantized_));
+  const double exchange = std::ranges::min(quantized_);
+  const double kernels = std::max(exchange - cost.latency - cost.predicted / kExtraBytes, 0.0);
+  const double expected = std::min(cost.predicted, kExtraBytes * exchange) - kernels;
   const double allowed = kBudget * to_seconds(now - quantized_since_.value_or(now));
   return kTrialSteps * std::max(expected, measured_cost_) <= allowed;
 }

@@ -10,8 +10,9 @@
 
 namespace paceline::parameter_server {
 
-// Checks whether one worker still needs quantization. The estimate of its link may be too
-// low, because quantized transfers are short. So the worker tries a few steps in float32 now and
+// Checks whether one worker still needs quantization. The estimate of its link may be too low,
+// because quantized transfers are short. The codec's kernels may also cost more time than the link
+// saves. So the worker tries a few steps in float32 now and
 // then, and keeps float32 as long as those steps are hardly slower. Failed trials cost about 1% of
 // its time.
 class LinkTrial {
@@ -22,6 +23,7 @@ class LinkTrial {
   struct Cost {
     double predicted = 0;  // From the link's bandwidth.
     double tolerated = 0;
+    double latency = 0;  // Seconds of an exchange that neither bytes nor kernels explain.
   };
 
   // Returns the state for this step.
