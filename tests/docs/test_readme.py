@@ -108,7 +108,9 @@ def test_a_table_needs_only_the_programs_of_the_demo(clone):
 @pytest.mark.nightly
 def test_a_script_runs_with_and_without_paceline_after_make_install(clone):
     copy_binaries("install", clone)
-    run(INSTALL + SCRIPT_COMMANDS, clone)
+    run(INSTALL, clone)
+    for command in SCRIPT_COMMANDS.splitlines():  # Each training has a deadline of its own.
+        run(f"{INSTALL.splitlines()[-1]}\n{command}", clone)
     runs = {path.parent.resolve() for path in clone.glob("runs/*/summary.json")}
     assert len(runs) == 2
     for folder in runs:
