@@ -150,8 +150,8 @@ void Connection::send(std::string head, Payload payload, os::Fd handle) {
   write_next();
 }
 
-// The bounds of the queue count only copies. So a peer that does not read gets copies after one
-// large payload, or after the buckets of a large tensor.
+// The bounds of the queue count only copies. So a peer that does not read gets copies after a few
+// large payloads, or after the buckets of a large tensor.
 os::Fd Connection::share(const Payload& payload) {
   constexpr std::size_t kMaxSharedBytes = 128U << 20U;
   if (size_of(payload) == 0 || !is_local()) return {};

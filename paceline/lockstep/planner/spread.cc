@@ -148,7 +148,7 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   return result;
 }
 
-// With two buckets at once, the coordinator needs few buffers, and a link shares them at any size.
+// A window of two buckets keeps the coordinator's buffers few.
 std::optional<Spread> within_host(const PlannerInput& input, Encoding encoding) {
   if (input.bytes(encoding) < kHostBuckets * kMinHostBucketBytes) return std::nullopt;
   const double floats = input.float32_bytes / sizeof(float);

@@ -46,7 +46,7 @@ std::vector<std::string> ScriptFailures::unseen_lines(const View& view) const {
 void ScriptFailures::add_to(core::RunStats& stats) const {
   for (const cluster::ScriptFailure& failure : all_) {
     const auto is_same = [&](const core::Failure& known) {
-      // The text of a lack of memory has the batch's size in place of the exception.
+      // A worker that runs out of memory has its batch's size in the text, and not its exception.
       return known.node == failure.node &&
              (known.cause == core::FailureCause::Memory || quotes(known.text, failure.why));
     };
