@@ -18,75 +18,53 @@
 namespace paceline::parameter_server::coded {
 namespace {
 
-class CodeWordEncoder final : public GradientEncoder {
+class CodeWordEncoder final : public PartitionEncoder {
  public:
-  CodeWordEncoder(const EncoderOptions& options, const coding::GradientCode& code)
-      : pool_(*options.pool), partitions_(options, code) {}
-
-  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
-    return partitions_.with_samples(count, batch);
-  }
+  using PartitionEncoder::PartitionEncoder;
 
   core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
                               const std::atomic<bool>& cancelled) override {
-    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    core::GradientComputed computed = compute_partitions(trainer, compute, cancelled);
     if (!computed.error.empty() || cancelled) return computed;
     for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
       const std::size_t size = floats(compute.parameters[s]).size();
       const MutablePayload word =
-          pool_.take(coding::component_length(size, partitions_.components()) * sizeof(float));
-      coding::encode<float>(partitions_.weights(), partitions_.components(),
-                            partitions_.of_shard(s), floats(word));
+          pool_.take(coding::component_length(size, components()) * sizeof(float));
+      coding::encode<float>(weights(), components(), of_shard(s), floats(word));
       if (const Status sound = check_encoded(floats(word)); !sound) {
         computed.error = to_string(sound.error());
       }
       computed.parts.push_back({word});
     }
     computed.norm = norm_of_payloads(computed.parts);
-    partitions_.forget();
+    forget();
     return computed;
   }
-
- private:
-  BufferPool& pool_;
-  Partitions partitions_;
 };
 
 // The code word is the sum of a group's gradients, which kernels can compute.
-class GroupSumEncoder final : public GradientEncoder {
+class GroupSumEncoder final : public PartitionEncoder {
  public:
-  GroupSumEncoder(const EncoderOptions& options, const coding::GradientCode& code)
-      : pool_(*options.pool),
-        processor_(*options.processor),
-        partitions_(options, code, *options.processor) {}
-
-  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
-    return partitions_.with_samples(count, batch);
-  }
+  using PartitionEncoder::PartitionEncoder;
 
   core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
                               const std::atomic<bool>& cancelled) override {
-    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    core::GradientComputed computed = compute_partitions(trainer, compute, cancelled);
     if (!computed.error.empty() || cancelled) return computed;
     double squares = 0;
     for (std::size_t s = 0; s < compute.parameters.size(); ++s) {
       const MutablePayload sum =
           processing::take(processor_, size_of(compute.parameters[s]), pool_);
-      partitions_.sum_into(s, floats(sum));
+      sum_into(s, floats(sum));
       squares += optim::measure(processor_, optim::Mean(floats(sum))).trained;
       computed.parts.push_back(
           {compute.is_unsent(s) ? sum : processing::download(processor_, sum, pool_)});
     }
     if (!std::isfinite(squares)) computed.error = to_string(overflow_in_code_word());
     computed.norm = std::fmin(std::sqrt(squares), double{std::numeric_limits<float>::max()});
-    partitions_.forget();
+    forget();
     return computed;
   }
-
- private:
-  BufferPool& pool_;
-  processing::Processor& processor_;
-  Partitions partitions_;
 };
 
 class CodeWordMerger final : public PushMerger {
@@ -151,7 +129,7 @@ class CodeWordMerger final : public PushMerger {
 std::shared_ptr<GradientEncoder> make_code_word_maker(const EncoderOptions& options,
                                                       const coding::GradientCode& code) {
   if (!sends_group_sums(code)) return std::make_shared<CodeWordEncoder>(options, code);
-  auto encoder = std::make_shared<GroupSumEncoder>(options, code);
+  auto encoder = std::make_shared<GroupSumEncoder>(options, code, *options.processor);
   const auto partitions = code.partitions_of(slot_in(options.coding, options.worker).value_or(0));
   return with_quantization(std::move(encoder), options, partitions.empty() ? 0 : partitions[0]);
 }

@@ -12,19 +12,15 @@
 namespace paceline::parameter_server::coded {
 namespace {
 
-class DecompositionEncoder final : public GradientEncoder {
+class DecompositionEncoder final : public PartitionEncoder {
  public:
   DecompositionEncoder(const EncoderOptions& options, const coding::GradientCode& code,
                        std::vector<std::vector<TensorShape>> shards)
-      : pool_(*options.pool), partitions_(options, code), shards_(std::move(shards)) {}
-
-  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
-    return partitions_.with_samples(count, batch);
-  }
+      : PartitionEncoder(options, code), shards_(std::move(shards)) {}
 
   core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
                               const std::atomic<bool>& cancelled) override {
-    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    core::GradientComputed computed = compute_partitions(trainer, compute, cancelled);
     for (std::size_t s = 0; s < shards_.size() && computed.error.empty() && !cancelled; ++s) {
       if (const auto payload = encode(s, compute)) {
         computed.parts.push_back({*payload});
@@ -33,14 +29,14 @@ class DecompositionEncoder final : public GradientEncoder {
       }
     }
     computed.norm = norm_of_payloads(computed.parts);
-    partitions_.forget();
+    forget();
     return computed;
   }
 
  private:
   Result<Payload> encode(std::size_t shard, const core::Compute& compute) {
     const MutablePayload sum = pool_.take(size_of(compute.parameters[shard]));
-    coding::encode<float>(partitions_.weights(), 1, partitions_.of_shard(shard), floats(sum));
+    coding::encode<float>(weights(), 1, of_shard(shard), floats(sum));
     if (const Status sound = check_encoded(floats(sum)); !sound) return fail(sound.error());
     const std::vector<float> word =
         coding::decompose(floats(sum), shards_[shard], compute.heads[shard].ranks);
@@ -49,8 +45,6 @@ class DecompositionEncoder final : public GradientEncoder {
     return payload;
   }
 
-  BufferPool& pool_;
-  Partitions partitions_;
   std::vector<std::vector<TensorShape>> shards_;
 };
 

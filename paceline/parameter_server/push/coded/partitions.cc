@@ -10,8 +10,8 @@
 
 namespace paceline::parameter_server::coded {
 
-Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode& code,
-                       processing::Processor& processor)
+PartitionEncoder::PartitionEncoder(const EncoderOptions& options, const coding::GradientCode& code,
+                                   processing::Processor& processor)
     : pool_(*options.pool),
       processor_(processor),
       shards_(options.shards),
@@ -25,16 +25,16 @@ Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode
   if (!options.coding.partitions.empty()) data_.emplace(seed_, options.partition_sizes);
 }
 
-std::uint64_t Partitions::samples_of(std::size_t held, protocol::Range step,
-                                     std::uint64_t batch) const {
+std::uint64_t PartitionEncoder::samples_of(std::size_t held, protocol::Range step,
+                                           std::uint64_t batch) const {
   const std::uint32_t partition = partitions_[held];
   if (data_) return data_->count_in(partition, step.begin, step.count);
   return partition <= (step.count - 1) / batch ? std::min(batch, step.count - partition * batch)
                                                : 0;
 }
 
-BatchRequest Partitions::request_for(std::size_t held, const core::Compute& compute,
-                                     const std::atomic<bool>& cancelled) const {
+BatchRequest PartitionEncoder::request_for(std::size_t held, const core::Compute& compute,
+                                           const std::atomic<bool>& cancelled) const {
   const std::uint32_t partition = partitions_[held];
   if (data_)
     return {.seed = seed_,
@@ -46,7 +46,7 @@ BatchRequest Partitions::request_for(std::size_t held, const core::Compute& comp
           samples_of(held, {compute.begin, compute.count}, compute.batch), cancelled};
 }
 
-std::uint32_t Partitions::with_samples(std::uint64_t count, std::uint64_t batch) const {
+std::uint32_t PartitionEncoder::gradients(std::uint64_t count, std::uint64_t batch) const {
   std::uint32_t found = 0;
   for (std::size_t h = 0; h < partitions_.size(); ++h)
     found += samples_of(h, {0, count}, batch) > 0;
@@ -55,7 +55,7 @@ std::uint32_t Partitions::with_samples(std::uint64_t count, std::uint64_t batch)
 
 // Replaces all gradients so far by their weighted sum. One worker may compute a thousand partitions
 // of the data, and could not keep a gradient for each.
-void Partitions::fold_into(std::size_t held) {
+void PartitionEncoder::fold_into(std::size_t held) {
   const MutablePayload sum = processing::take(processor_, size_of(gradients_[held]), pool_);
   for (std::size_t s = 0; s < shards_.size(); ++s)
     sum_into(s, floats(sum).subspan(shards_[s].begin, shards_[s].count));
@@ -64,8 +64,9 @@ void Partitions::fold_into(std::size_t held) {
   weights_[held] = 1;
 }
 
-core::GradientComputed Partitions::compute(Trainer& trainer, const core::Compute& compute,
-                                           const std::atomic<bool>& cancelled) {
+core::GradientComputed PartitionEncoder::compute_partitions(Trainer& trainer,
+                                                            const core::Compute& compute,
+                                                            const std::atomic<bool>& cancelled) {
   std::uint64_t floats_of_all = 0;
   for (const protocol::Shard& shard : shards_) floats_of_all += shard.count;
   gradients_.assign(partitions_.size(), nullptr);
@@ -114,7 +115,7 @@ core::GradientComputed Partitions::compute(Trainer& trainer, const core::Compute
   return computed;
 }
 
-std::vector<std::span<const float>> Partitions::of_shard(std::size_t shard) const {
+std::vector<std::span<const float>> PartitionEncoder::of_shard(std::size_t shard) const {
   std::vector<std::span<const float>> parts;
   for (const MutablePayload& gradient : gradients_) {
     parts.push_back(gradient ? floats(gradient).subspan(shards_[shard].begin, shards_[shard].count)
@@ -123,7 +124,7 @@ std::vector<std::span<const float>> Partitions::of_shard(std::size_t shard) cons
   return parts;
 }
 
-void Partitions::sum_into(std::size_t shard, std::span<float> sum) const {
+void PartitionEncoder::sum_into(std::size_t shard, std::span<float> sum) const {
   optim::Mean mean(sum.size(), 1);
   const std::vector<std::span<const float>> gradients = of_shard(shard);
   for (std::size_t h = 0; h < gradients.size(); ++h) {

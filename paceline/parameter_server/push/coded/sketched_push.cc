@@ -38,19 +38,15 @@ struct SketchedShard {
 
 // ---- the worker's side ----
 
-class SketchEncoder final : public GradientEncoder {
+class SketchEncoder final : public PartitionEncoder {
  public:
   SketchEncoder(const EncoderOptions& options, const coding::GradientCode& code,
                 std::vector<SketchedShard> shards)
-      : pool_(*options.pool), partitions_(options, code), shards_(std::move(shards)) {}
-
-  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
-    return partitions_.with_samples(count, batch);
-  }
+      : PartitionEncoder(options, code), shards_(std::move(shards)) {}
 
   core::GradientComputed make(Trainer& trainer, const core::Compute& compute,
                               const std::atomic<bool>& cancelled) override {
-    core::GradientComputed computed = partitions_.compute(trainer, compute, cancelled);
+    core::GradientComputed computed = compute_partitions(trainer, compute, cancelled);
     if (!computed.error.empty() || cancelled) return computed;
     for (std::uint32_t s = 0; s < shards_.size(); ++s) {
       const protocol::Parameters& head = compute.heads[s];
@@ -76,15 +72,12 @@ class SketchEncoder final : public GradientEncoder {
 
  private:
   Result<Payload> encode(std::uint32_t server, coding::LayeredWord& word) {
-    const std::uint32_t components = partitions_.components();
-    const MutablePayload payload = pool_.take(word.floats(components) * sizeof(float));
-    word.encode(partitions_.weights(), components, partitions_.of_shard(server), floats(payload));
+    const MutablePayload payload = pool_.take(word.floats(components()) * sizeof(float));
+    word.encode(weights(), components(), of_shard(server), floats(payload));
     if (const Status sound = check_encoded(floats(payload)); !sound) return fail(sound.error());
     return payload;
   }
 
-  BufferPool& pool_;
-  Partitions partitions_;
   std::vector<SketchedShard> shards_;
 };
 
