@@ -47,13 +47,12 @@ class CodeLibrary {
   virtual ~CodeLibrary() = default;
   // Fails, and says what is allowed, if no such code exists for this number of workers.
   virtual Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const = 0;
-  // These two take a repetition code that exists. place() forms its groups for partitioned data, as
-  // coding::group_by_partitions() does. `holdings` and `hosts` have an entry for each worker.
+  // It takes a repetition code that exists.
   virtual std::uint32_t repetition_stragglers(const std::string& spec) const = 0;
-  virtual protocol::Coding place(const std::string& spec, std::span<const std::uint64_t> sizes,
-                                 std::span<const WorkerId> workers,
-                                 std::span<const std::vector<std::uint32_t>> holdings,
-                                 std::vector<std::uint32_t> hosts) const = 0;
+  // Returns the workers of each group that coding::group_by_partitions() forms.
+  virtual std::vector<std::vector<std::uint32_t>> place(
+      std::span<const std::uint64_t> sizes, std::span<const std::vector<std::uint32_t>> holdings,
+      std::uint32_t stragglers, std::vector<std::uint32_t> hosts) const = 0;
   // These two require that the coding names a code.
   virtual Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const = 0;
   virtual Result<std::unique_ptr<PushMerger>> merger(

@@ -375,9 +375,10 @@ class AskedCodes final : public CodeLibrary {
     return nullptr;
   }
   std::uint32_t repetition_stragglers(const std::string&) const override { return 0; }
-  protocol::Coding place(const std::string&, std::span<const std::uint64_t>,
-                         std::span<const WorkerId>, std::span<const std::vector<std::uint32_t>>,
-                         std::vector<std::uint32_t>) const override {
+  std::vector<std::vector<std::uint32_t>> place(std::span<const std::uint64_t>,
+                                                std::span<const std::vector<std::uint32_t>>,
+                                                std::uint32_t,
+                                                std::vector<std::uint32_t>) const override {
     return {};
   }
   Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions&) const override {

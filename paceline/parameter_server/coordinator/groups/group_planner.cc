@@ -11,7 +11,6 @@
 #include <utility>
 
 #include "paceline/base/random.h"
-#include "paceline/base/text.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -269,23 +268,18 @@ Indices teams_by_holdings(const GroupingProblem& problem, const CodeLibrary& cod
   std::ranges::stable_sort(order, {}, [&](std::uint32_t worker) {
     return problem.workers[worker].cost.seconds(problem.sizes.size(), 1);
   });
-  std::vector<WorkerId> workers;
   std::vector<Indices> holdings;
   Indices hosts;
   std::map<std::uint32_t, std::uint32_t> host_ranks;
   for (const std::uint32_t worker : order) {
     const auto& [held, host, cost] = problem.workers[worker];
-    workers.push_back({worker});
     holdings.push_back(held);
     hosts.push_back(host_ranks.try_emplace(host, host_ranks.size()).first->second);
   }
   const std::uint32_t stragglers = host_ranks.size() > 1 ? problem.stragglers : 0;
-  const protocol::Coding coding =
-      codes.place(cat("frc:s=", stragglers), problem.sizes, workers, holdings, std::move(hosts));
   Indices team_of = one_team_each(problem);
-  for (std::size_t slot = 1; slot < coding.ranks.size(); ++slot) {
-    if (coding.partitions[slot] == coding.partitions[slot - 1])
-      team_of[coding.ranks[slot].value] = team_of[coding.ranks[slot - 1].value];
+  for (const Indices& group : codes.place(problem.sizes, holdings, stragglers, std::move(hosts))) {
+    for (const std::uint32_t member : group) team_of[order[member]] = order[group.front()];
   }
   return team_of;
 }

@@ -110,21 +110,13 @@ class Library final : public CodeLibrary {
     return coding::repetition_stragglers(spec).value_or(0);
   }
 
-  protocol::Coding place(const std::string& spec, std::span<const std::uint64_t> sizes,
-                         std::span<const WorkerId> workers,
-                         std::span<const std::vector<std::uint32_t>> holdings,
-                         std::vector<std::uint32_t> hosts) const override {
-    protocol::Coding coding{.spec = spec};
-    const auto groups =
-        coding::group_by_partitions(sizes, holdings, repetition_stragglers(spec), std::move(hosts));
-    for (const coding::PartitionGroup& group : groups) {
-      for (const std::uint32_t member : group.workers) {
-        ++coding.workers;
-        coding.ranks.push_back(workers[member]);
-        coding.partitions.push_back(group.partitions);
-      }
-    }
-    return coding;
+  std::vector<std::vector<std::uint32_t>> place(
+      std::span<const std::uint64_t> sizes, std::span<const std::vector<std::uint32_t>> holdings,
+      std::uint32_t stragglers, std::vector<std::uint32_t> hosts) const override {
+    std::vector<std::vector<std::uint32_t>> members;
+    for (auto& group : coding::group_by_partitions(sizes, holdings, stragglers, std::move(hosts)))
+      members.push_back(std::move(group.workers));
+    return members;
   }
 
   Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const override {
