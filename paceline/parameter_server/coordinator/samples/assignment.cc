@@ -47,7 +47,7 @@ Weights weigh_as_scripts_say(std::span<const PendingPush> pushes, const auto& fa
 // Each sample goes to one worker.
 class Disjoint : public Assignment {
  public:
-  Disjoint(const Roster& roster, Ledger& ledger) : roster_(roster), ledger_(ledger) {}
+  explicit Disjoint(const AssignmentParts& parts) : parts_(parts) {}
 
   bool has_more_for(WorkerId worker) const override {
     return ledger_.has_free_for(worker, has_others());
@@ -73,24 +73,24 @@ class Disjoint : public Assignment {
  protected:
   bool has_others() const { return roster_.ready_count() > 1; }
 
-  const Roster& roster_;
-  Ledger& ledger_;
+  const AssignmentParts parts_;
+  const Roster& roster_ = parts_.roster;
+  Ledger& ledger_ = parts_.ledger;
+  const MainLoop& main_ = parts_.main;
 };
 
 // Each worker takes a whole batch, as in the papers. So a superstep grows with the workers.
 class WholeBatches final : public Disjoint {
  public:
-  WholeBatches(std::uint64_t batch_size, const Strategy& strategy, const Roster& roster,
-               const WorkerSlots& slots, Ledger& ledger)
-      : Disjoint(roster, ledger), batch_size_(batch_size), strategy_(strategy), slots_(slots) {}
+  using Disjoint::Disjoint;
 
-  std::uint64_t step_size() const override { return batch_size_; }
+  std::uint64_t step_size() const override { return parts_.options.batch_size; }
 
   std::optional<Batch> lease(WorkerId worker) override {
-    const std::uint64_t workers = roster_.ready_count() + slots_.away().size();
-    const std::uint64_t planned =
-        strategy_.planned_size(std::max(workers * batch_size_, batch_size_), ledger_.free_count());
-    return ledger_.lease(worker, batch_size_, planned, has_others());
+    const std::uint64_t workers = roster_.ready_count() + parts_.slots.away().size();
+    const std::uint64_t planned = parts_.strategy.planned_size(
+        std::max(workers * step_size(), step_size()), ledger_.free_count());
+    return ledger_.lease(worker, step_size(), planned, has_others());
   }
 
   // A gradient weighs as much as its samples.
@@ -108,11 +108,6 @@ class WholeBatches final : public Disjoint {
     if (is_one_superstep) weights.share = ratio(weights.total, planned);
     return weights;
   }
-
- private:
-  std::uint64_t batch_size_;
-  const Strategy& strategy_;
-  const WorkerSlots& slots_;
 };
 
 // Each worker takes an equal part of a script's batch. So a superstep is one step of the script.
@@ -146,8 +141,7 @@ class EqualParts : public Disjoint {
 // the end of an epoch, so a straggler gets no part that would keep the others waiting there.
 class PartsOnDemand : public EqualParts {
  public:
-  PartsOnDemand(const Roster& roster, const core::RunStats& stats, Ledger& ledger)
-      : EqualParts(roster, ledger), stats_(stats) {}
+  using EqualParts::EqualParts;
 
   bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const override {
     return samples.size() > reads_ahead * usual_size();
@@ -175,13 +169,15 @@ class PartsOnDemand : public EqualParts {
 
   // Can faster workers finish their own parts and all free ones, before this one finishes another?
   bool would_finish_last(WorkerId worker) const {
-    const auto seconds = [&](WorkerId id) { return to_seconds(stats_.workers[id.value].compute); };
+    const auto seconds = [&](WorkerId id) {
+      return to_seconds(parts_.stats.workers[id.value].compute);
+    };
     const auto queued = [&](WorkerId id) {
       return static_cast<double>(1 + roster_.reads_ahead(id));
     };
     double parts = 0;
     for (const WorkerId other : roster_.ready_workers()) {
-      if (stats_.workers[other.value].state == core::WorkerStats::State::Late) continue;
+      if (parts_.stats.workers[other.value].state == core::WorkerStats::State::Late) continue;
       if (seconds(other) == 0 || seconds(other) >= seconds(worker)) continue;
       parts += std::max(
           0.0, std::floor(queued(worker) * seconds(worker) / seconds(other) - queued(other)));
@@ -189,7 +185,6 @@ class PartsOnDemand : public EqualParts {
     return parts >= ratio(ledger_.free_count(), usual_size());
   }
 
-  const core::RunStats& stats_;
   std::map<WorkerId, std::uint64_t> epoch_ends_;  // End of the epoch of each worker's last part.
 };
 
@@ -201,9 +196,7 @@ class PartsOnDemand : public EqualParts {
 // diverge at a learning rate that suits one machine (docs/explanation/learning.md).
 class StepsOnDemand : public PartsOnDemand {
  public:
-  StepsOnDemand(const Roster& roster, const WorkerSlots& slots, const core::RunStats& stats,
-                Ledger& ledger)
-      : PartsOnDemand(roster, stats, ledger), slots_(slots) {}
+  using PartsOnDemand::PartsOnDemand;
 
   void hold_back(std::vector<PendingPush>& pushes) override {
     for (PendingPush& push : std::exchange(pushes, {})) held_.push_back(std::move(push));
@@ -234,11 +227,11 @@ class StepsOnDemand : public PartsOnDemand {
   // A late worker has nothing in flight, so it must not shrink the updates of the others.
   std::uint64_t superstep_size() const override {
     const std::uint64_t ready = roster_.ready_count();
-    const std::uint64_t late = std::min<std::uint64_t>(slots_.count(SlotState::Cancelled), ready);
+    const std::uint64_t late =
+        std::min<std::uint64_t>(parts_.slots.count(SlotState::Cancelled), ready);
     return std::max((ready - late) * step_size() / parts(), step_size());
   }
 
-  const WorkerSlots& slots_;
   std::deque<PendingPush> held_;  // Empty between two decisions.
 };
 
@@ -246,12 +239,7 @@ class StepsOnDemand : public PartsOnDemand {
 // batch, as long as the run trusts that worker.
 class PlannedParts : public StepsOnDemand {
  public:
-  explicit PlannedParts(const AssignmentParts& parts)
-      : StepsOnDemand(parts.roster, parts.slots, parts.stats, parts.ledger),
-        options_(parts.options),
-        main_(parts.main),
-        planner_({parts.out, parts.roster, parts.slots, parts.ledger, parts.leases, parts.costs,
-                  parts.main}) {}
+  using StepsOnDemand::StepsOnDemand;
 
   bool is_supplied(const LeasedSamples& samples, std::uint64_t reads_ahead) const override {
     return samples.batches().size() > reads_ahead;
@@ -272,7 +260,7 @@ class PlannedParts : public StepsOnDemand {
 
   // Only a takeover ends the wait for a helper whose script has left its loop.
   bool must_wait(WorkerId worker) const override {
-    return leads(worker) && options_.takes_over && planner_.is_main_early();
+    return leads(worker) && parts_.options.takes_over && planner_.is_main_early();
   }
   std::uint64_t outdated_samples(WorkerId worker) const override {
     return leads(worker) ? planner_.outdated_main_samples() : 0;
@@ -285,9 +273,7 @@ class PlannedParts : public StepsOnDemand {
  private:
   bool leads(WorkerId worker) const { return worker == main_.worker() && main_.is_trusted(); }
 
-  const CoordinatorOptions& options_;
-  const MainLoop& main_;
-  PartPlanner planner_;
+  PartPlanner planner_{parts_};
 };
 
 // A script may save its loader's position with its weights. These must then have no part of a later
@@ -295,8 +281,7 @@ class PlannedParts : public StepsOnDemand {
 // but their pushes wait on the servers until it has pushed its own part of their batch.
 class PartsInOrder final : public PlannedParts {
  public:
-  explicit PartsInOrder(const AssignmentParts& parts)
-      : PlannedParts(parts), leases_(parts.leases), main_(parts.main) {}
+  using PlannedParts::PlannedParts;
 
   void hold_back(std::vector<PendingPush>& pushes) override {
     for (PendingPush& push : std::exchange(pushes, {})) early_.push_back(std::move(push));
@@ -320,7 +305,7 @@ class PartsInOrder final : public PlannedParts {
     const auto is_own = [&](const PendingPush& push) { return push.id.worker == worker; };
     const auto is_awaited = [&](const Batch& part) { return batch_of(part) <= main_.next_batch(); };
     return std::ranges::count_if(early_, is_own) >= kMaxEarlyPushes &&
-           std::ranges::none_of(leases_[worker].samples.batches(), is_awaited);
+           std::ranges::none_of(parts_.leases[worker].samples.batches(), is_awaited);
   }
 
  private:
@@ -334,8 +319,6 @@ class PartsInOrder final : public PlannedParts {
     return is_main_first && batch_of(part) >= main_.next_batch();
   }
 
-  const Leases& leases_;
-  const MainLoop& main_;
   std::vector<PendingPush> early_;
 };
 
@@ -349,8 +332,7 @@ bool has_position(const std::string& start) {
 // then wait here, and the next superstep computes the missing parts from the same parameters.
 class OneBatchAtATime final : public EqualParts {
  public:
-  OneBatchAtATime(const Roster& roster, Ledger& ledger, const Leases& leases, const MainLoop& main)
-      : EqualParts(roster, ledger), leases_(leases), main_(main) {}
+  using EqualParts::EqualParts;
 
   bool is_supplied(const LeasedSamples& samples, std::uint64_t) const override {
     return samples.size() > 0;
@@ -364,7 +346,7 @@ class OneBatchAtATime final : public EqualParts {
     const bool has_begun = free.begin / step_size() < main_.next_batch();
     if (worker == main_.worker()) return !has_begun || main_.may_repeat(free);
     if (main_.is_awaited()) return false;
-    if (has_begun || leases_[main_.worker()].samples.size() > 0) return true;
+    if (has_begun || parts_.leases[main_.worker()].samples.size() > 0) return true;
     const bool is_first = free.begin % step_size() == 0;
     if (!roster_.is_ready(main_.worker())) return !is_first;
     // Workers get their parts by rank, so a successor of worker 0 may come after this worker.
@@ -409,8 +391,6 @@ class OneBatchAtATime final : public EqualParts {
 
   std::uint64_t batch_end() const { return (ledger_.first_open() / step_size() + 1) * step_size(); }
 
-  const Leases& leases_;
-  const MainLoop& main_;
   std::vector<PendingPush> held_;
 };
 
@@ -539,13 +519,11 @@ std::unique_ptr<Assignment> make_assignment(const AssignmentParts& parts,
     if (split.is_split() && has_position(roster.start()))
       return std::make_unique<PartsInOrder>(parts);
     if (split.is_split()) return std::make_unique<PlannedParts>(parts);
-    return std::make_unique<StepsOnDemand>(roster, slots, stats, ledger);
+    return std::make_unique<StepsOnDemand>(parts);
   }
-  if (!split.is_split())
-    return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
-  if (strategy.policy().applies_whole_supersteps())
-    return std::make_unique<OneBatchAtATime>(roster, ledger, leases, main);
-  return std::make_unique<PartsOnDemand>(roster, stats, ledger);
+  if (!split.is_split()) return std::make_unique<WholeBatches>(parts);
+  if (strategy.policy().applies_whole_supersteps()) return std::make_unique<OneBatchAtATime>(parts);
+  return std::make_unique<PartsOnDemand>(parts);
 }
 
 }  // namespace paceline::parameter_server

@@ -38,17 +38,7 @@ class PartPlanner {
  public:
   static constexpr std::uint64_t kMaxLead = 8;
 
-  // All references outlive the planner.
-  struct Parts {
-    const core::Outbox& out;
-    const Roster& roster;
-    const WorkerSlots& slots;
-    const Ledger& ledger;
-    const Leases& leases;
-    const StepCosts& costs;
-    const MainLoop& main;
-  };
-  explicit PartPlanner(Parts parts) : parts_(parts) {}
+  explicit PartPlanner(const AssignmentParts& parts) : parts_(parts) {}
 
   // Returns free samples of one batch, or null if the worker should get none now.
   std::optional<protocol::Range> next(WorkerId worker) const;
@@ -103,7 +93,7 @@ class PartPlanner {
   std::uint64_t head_of(std::uint64_t batch) const;
   std::vector<Batch> holes(std::uint64_t before_batch) const;
 
-  Parts parts_;
+  AssignmentParts parts_;
   std::map<WorkerId, Helper> helpers_;
 };
 
