@@ -27,13 +27,13 @@ const protocol::Grant* last_grant(const protocol::Register& server, WorkerId wor
 
 }  // namespace
 
-Recovery::Recovery(Parts parts)
-    : options_(parts.options),
-      out_(parts.out),
-      roster_(parts.roster),
-      strategy_(parts.strategy),
-      log_(parts.log),
-      metrics_(parts.metrics),
+Recovery::Recovery(SharedParts& run)
+    : options_(run.options),
+      out_(run.out),
+      roster_(run.roster),
+      strategy_(run.strategy),
+      log_(run.log),
+      metrics_(run.metrics),
       state_{.ledger = Ledger(options_.samples),
              .pushes = PushTracker(core::first_incarnation(options_.history.term))},
       servers_(options_.servers) {

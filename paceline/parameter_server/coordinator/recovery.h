@@ -6,9 +6,8 @@
 #include <set>
 #include <vector>
 
-#include "paceline/parameter_server/coordinator/decision_log.h"
-#include "paceline/parameter_server/coordinator/metrics.h"
 #include "paceline/parameter_server/coordinator/run_state.h"
+#include "paceline/parameter_server/coordinator/shared_parts.h"
 
 // A coordinator may die while the servers still have the newest model. Going back to a checkpoint
 // would lose all updates since then. But the servers may stand at different decisions, because the
@@ -28,15 +27,7 @@ namespace paceline::parameter_server {
 //   (4) all shards of the result have the same history.
 class Recovery {
  public:
-  struct Parts {
-    const CoordinatorOptions& options;
-    core::Outbox& out;
-    Roster& roster;
-    const Strategy& strategy;
-    DecisionLog& log;
-    Metrics& metrics;
-  };
-  explicit Recovery(Parts parts);
+  explicit Recovery(SharedParts& run);
 
   // ---- what the servers know
   void take(std::uint32_t server, const protocol::Register& message);

@@ -35,7 +35,7 @@ struct SharedParts {
   FailureDetector detector{options, out, roster};
   ScriptStates scripts{options, out, roster, stats};
   Checkpointer checkpointer{options, out, roster, strategy, log, scripts, stats};
-  Admission admission{{options, out, roster, strategy, detector, stats}};
+  Admission admission{options, out, roster, strategy, detector, stats};
   DataSetAgreement data_set{options, out, roster, stats};
   MainScriptRelay relay{out, roster};
 };

@@ -41,7 +41,7 @@ Startup::Startup(SharedParts& run)
       admission_(run.admission),
       metrics_(run.metrics),
       failures_(run.failures),
-      recovery_(Recovery::Parts{options_, out_, roster_, strategy_, run.log, metrics_}) {}
+      recovery_(run) {}
 
 void Startup::start() {
   waits_since_ = out_.now();

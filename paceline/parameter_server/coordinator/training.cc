@@ -28,9 +28,9 @@ Training::Training(SharedParts& run, RunState state)
       assignment_(make_assignment({options_, out_, strategy_, roster_, slots_, run_.stats, ledger_,
                                    leases_, costs_, main_loop_},
                                   state.superstep)),
-      leases_({strategy_, roster_, *assignment_}, std::move(state.workers)),
+      leases_(strategy_, roster_, *assignment_, std::move(state.workers)),
       pushes_(std::move(state.pushes)),
-      quarantine_({out_, run_.stats, roster_, ledger_}, options_.samples == 0),
+      quarantine_(out_, run_.stats, roster_, ledger_, options_.samples == 0),
       updates_(run,
                {ledger_, *assignment_, pushes_, queue_, quarantine_,
                 [this](core::Stop stop) { end(std::move(stop)); }},
@@ -43,8 +43,7 @@ Training::Training(SharedParts& run, RunState state)
            cat("training begins: ", roster_.ready_count(), " workers, ", options_.servers,
                " servers, ", roster_.parameter_count(), " parameters, ",
                ledger_.in_units(ledger_.samples()), " ", options_.unit()));
-  if (strategy_.splits_data())
-    regrouping_.emplace(Regrouping::Parts{options_, out_, roster_, strategy_, run_.stats});
+  if (strategy_.splits_data()) regrouping_.emplace(run);
   if (state.policy) feed(sync::Resumed{state.policy->superstep});
 }
 

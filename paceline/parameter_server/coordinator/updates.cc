@@ -12,9 +12,7 @@ Updates::Updates(SharedParts& run, Parts parts, const RunState& state)
     : run_(run),
       parts_(std::move(parts)),
       version_(state.version),
-      guard_({run.options, run.out, run.roster, parts_.ledger, rule_, run.strategy.policy(),
-              run.stats},
-             state.policy.value_or(protocol::PolicyState{}).guard) {
+      guard_(run, parts_.ledger, rule_, state.policy.value_or(protocol::PolicyState{}).guard) {
   if (state.policy) rule_.resume(state.policy->behind, version_);
 }
 

@@ -52,12 +52,12 @@ bool LastingGain::take(Time now, std::uint64_t steps, double pace, double best) 
   return true;
 }
 
-Regrouping::Regrouping(Parts parts)
-    : options_(parts.options),
-      out_(parts.out),
-      roster_(parts.roster),
-      strategy_(parts.strategy),
-      stats_(parts.stats),
+Regrouping::Regrouping(SharedParts& run)
+    : options_(run.options),
+      out_(run.out),
+      roster_(run.roster),
+      strategy_(run.strategy),
+      stats_(run.stats),
       speeds_(strategy_.code()->partitions(), options_.stream_unit == StreamUnit::Samples),
       ready_since_(out_.now()),
       worked_at_(out_.now()),

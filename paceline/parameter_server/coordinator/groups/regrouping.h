@@ -6,10 +6,8 @@
 #include <string>
 #include <vector>
 
-#include "paceline/core/outbox.h"
-#include "paceline/core/run_stats.h"
 #include "paceline/parameter_server/coordinator/groups/worker_speeds.h"
-#include "paceline/parameter_server/coordinator/membership/roster.h"
+#include "paceline/parameter_server/coordinator/shared_parts.h"
 
 namespace paceline::parameter_server {
 
@@ -44,14 +42,7 @@ class LastingGain {
 // partitions. PartitionWatch limits that wait.
 class Regrouping {
  public:
-  struct Parts {
-    const CoordinatorOptions& options;
-    core::Outbox& out;
-    const Roster& roster;
-    const Strategy& strategy;  // It splits the data.
-    const core::RunStats& stats;
-  };
-  explicit Regrouping(Parts parts);
+  explicit Regrouping(SharedParts& run);  // Its strategy splits the data.
 
   WorkerSpeeds& speeds() { return speeds_; }
   void released(const PushId& push);

@@ -15,22 +15,23 @@ namespace paceline::parameter_server {
 namespace {
 
 // Adam's steps do not grow with the gradient, so they cannot feed such an oscillation.
-bool needs_guard(const StalenessGuard::Parts& parts) {
-  return parts.options.has_staleness_guard && parts.policy.is_asynchronous() &&
-         std::ranges::count(parts.roster.optimizer_configs(), "sgd",
+bool needs_guard(const SharedParts& run) {
+  return run.options.has_staleness_guard && run.strategy.policy().is_asynchronous() &&
+         std::ranges::count(run.roster.optimizer_configs(), "sgd",
                             &protocol::OptimizerConfig::name) > 0;
 }
 
 }  // namespace
 
-StalenessGuard::StalenessGuard(const Parts& parts, const protocol::GuardState& state)
-    : options_(parts.options),
-      out_(parts.out),
-      roster_(parts.roster),
-      ledger_(parts.ledger),
-      rule_(parts.rule),
-      stats_(parts.stats),
-      is_active_(needs_guard(parts)),
+StalenessGuard::StalenessGuard(SharedParts& run, const Ledger& ledger, const UpdateRule& rule,
+                               const protocol::GuardState& state)
+    : options_(run.options),
+      out_(run.out),
+      roster_(run.roster),
+      ledger_(ledger),
+      rule_(rule),
+      stats_(run.stats),
+      is_active_(needs_guard(run)),
       state_(is_active_ ? state : protocol::GuardState{}),
       norms_(options_.clip_spikes) {
   // New servers know nothing of the guard, but the run's statistics do.

@@ -5,8 +5,8 @@
 #include <span>
 #include <string>
 
-#include "paceline/core/outbox.h"
 #include "paceline/parameter_server/coordinator/guard/gradient_norms.h"
+#include "paceline/parameter_server/coordinator/shared_parts.h"
 #include "paceline/parameter_server/coordinator/update_rule.h"
 
 namespace paceline::parameter_server {
@@ -25,16 +25,8 @@ class StalenessGuard {
   static constexpr const char* kReturnKind = "stale_gradients";  // Of the verdict's reason.
 
   // All references outlive the guard.
-  struct Parts {
-    const CoordinatorOptions& options;
-    core::Outbox& out;
-    const Roster& roster;
-    const Ledger& ledger;
-    const UpdateRule& rule;
-    const sync::SyncPolicy& policy;  // Only the constructor reads it.
-    core::RunStats& stats;
-  };
-  StalenessGuard(const Parts& parts, const protocol::GuardState& state);
+  StalenessGuard(SharedParts& run, const Ledger& ledger, const UpdateRule& rule,
+                 const protocol::GuardState& state);
 
   const protocol::GuardState& state() const { return state_; }
   const GradientNorms& norms() const { return norms_; }

@@ -7,13 +7,14 @@
 
 namespace paceline::parameter_server {
 
-Admission::Admission(Parts parts)
-    : options_(parts.options),
-      out_(parts.out),
-      roster_(parts.roster),
-      strategy_(parts.strategy),
-      detector_(parts.detector),
-      stats_(parts.stats),
+Admission::Admission(const CoordinatorOptions& options, core::Outbox& out, Roster& roster,
+                     Strategy& strategy, const FailureDetector& detector, core::RunStats& stats)
+    : options_(options),
+      out_(out),
+      roster_(roster),
+      strategy_(strategy),
+      detector_(detector),
+      stats_(stats),
       restored_at_(options_.servers) {}
 
 // ---- servers ----

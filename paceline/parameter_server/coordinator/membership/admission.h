@@ -14,15 +14,8 @@ namespace paceline::parameter_server {
 // Invariant: a process that does not fit the run is refused with the reason.
 class Admission {
  public:
-  struct Parts {
-    const CoordinatorOptions& options;
-    core::Outbox& out;
-    Roster& roster;
-    Strategy& strategy;
-    const FailureDetector& detector;
-    core::RunStats& stats;
-  };
-  explicit Admission(Parts parts);
+  Admission(const CoordinatorOptions& options, core::Outbox& out, Roster& roster,
+            Strategy& strategy, const FailureDetector& detector, core::RunStats& stats);
 
   // ---- servers
   // Sends the server its shard's configuration, and its part of options.history.resume, if it lacks

@@ -16,11 +16,9 @@ constexpr double kSuspectNorm = 100;
 
 }  // namespace
 
-Quarantine::Quarantine(Parts parts, bool has_main_worker)
-    : roster_(parts.roster),
-      ledger_(parts.ledger),
-      has_main_worker_(has_main_worker),
-      guard_(parts.out, parts.stats) {}
+Quarantine::Quarantine(core::Outbox& out, core::RunStats& stats, const Roster& roster,
+                       const Ledger& ledger, bool has_main_worker)
+    : roster_(roster), ledger_(ledger), has_main_worker_(has_main_worker), guard_(out, stats) {}
 
 std::vector<PendingPush> Quarantine::check(std::vector<PendingPush>& pushes) {
   std::vector<PendingPush> left_out;

@@ -24,13 +24,8 @@ namespace paceline::parameter_server {
 // Invariant: a worker that is held back has no samples, so nobody waits for it.
 class Quarantine {
  public:
-  struct Parts {
-    core::Outbox& out;
-    core::RunStats& stats;
-    const Roster& roster;
-    const Ledger& ledger;
-  };
-  Quarantine(Parts parts, bool has_main_worker);
+  Quarantine(core::Outbox& out, core::RunStats& stats, const Roster& roster, const Ledger& ledger,
+             bool has_main_worker);
 
   // Takes the pushes of one update. Moves those that must be left out to the result.
   std::vector<PendingPush> check(std::vector<PendingPush>& pushes);

@@ -5,11 +5,9 @@
 
 namespace paceline::parameter_server {
 
-Leases::Leases(Parts parts, std::map<WorkerId, WorkerLease> workers)
-    : strategy_(parts.strategy),
-      roster_(parts.roster),
-      assignment_(parts.assignment),
-      workers_(parts.roster.slots()) {
+Leases::Leases(const Strategy& strategy, const Roster& roster, Assignment& assignment,
+               std::map<WorkerId, WorkerLease> workers)
+    : strategy_(strategy), roster_(roster), assignment_(assignment), workers_(roster.slots()) {
   for (auto& [worker, lease] : workers) workers_[worker.value] = std::move(lease);
 }
 

@@ -14,12 +14,8 @@ namespace paceline::parameter_server {
 // Invariant: a worker uses its samples in order, so a push stands for the first ones.
 class Leases {
  public:
-  struct Parts {
-    const Strategy& strategy;
-    const Roster& roster;
-    Assignment& assignment;
-  };
-  Leases(Parts parts, std::map<WorkerId, WorkerLease> workers);
+  Leases(const Strategy& strategy, const Roster& roster, Assignment& assignment,
+         std::map<WorkerId, WorkerLease> workers);
   void resize(std::uint32_t workers) { workers_.resize(workers); }
 
   WorkerLease& operator[](WorkerId worker) { return workers_[worker.value]; }
