@@ -36,7 +36,7 @@ struct SharedParts {
   ScriptStates scripts{options, out, roster, stats};
   Checkpointer checkpointer{options, out, roster, strategy, log, scripts, stats};
   Admission admission{options, out, roster, strategy, detector, stats};
-  DataSetAgreement data_set{options, out, roster, stats};
+  DataSetAgreement data_set{options, out, roster, admission, stats};
   MainScriptRelay relay{out, roster};
 };
 

@@ -85,7 +85,7 @@ void DataSetAgreement::take(WorkerId worker, const protocol::OwnPartitions& own)
     }
     waiting_.erase(worker);
     if (const Status fits = check_against_others(worker, own); !fits)
-      return refuse(worker, fits.error());
+      return admission_.refuse(worker_node(worker), to_string(fits.error()));
     waiting_[worker] = own;
   }
   answer_if_known();
@@ -186,7 +186,7 @@ void DataSetAgreement::answer_if_known() {
     if (const auto located = *set ? locate(own, **set) : *set) {
       out_.send(worker_node(worker), *located);
     } else {
-      refuse(worker, located.error());
+      admission_.refuse(worker_node(worker), to_string(located.error()));
     }
   }
 }
@@ -208,14 +208,6 @@ void DataSetAgreement::note_sole_holders() {
 Status DataSetAgreement::check(const protocol::StepFacts& facts) {
   if (!first_facts_) first_facts_ = facts;
   return core::check_agreement(facts, *first_facts_);
-}
-
-// The worker's own host shows the reason too.
-void DataSetAgreement::refuse(WorkerId worker, const Error& error) {
-  const NodeId node = worker_node(worker);
-  out_.log(roster_.is_remote(worker) ? core::Level::Warning : core::Level::Info,
-           cat("refused ", to_string(node), ": ", to_string(error)), core::about(node));
-  out_.send(node, protocol::Expelled{0, to_string(error)});
 }
 
 std::optional<core::Stop> DataSetAgreement::tick() {

@@ -6,7 +6,7 @@
 
 #include "paceline/core/outbox.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/parameter_server/coordinator/membership/roster.h"
+#include "paceline/parameter_server/coordinator/membership/admission.h"
 
 namespace paceline::parameter_server {
 
@@ -22,8 +22,8 @@ namespace paceline::parameter_server {
 class DataSetAgreement {
  public:
   DataSetAgreement(const CoordinatorOptions& options, core::Outbox& out, const Roster& roster,
-                   core::RunStats& stats)
-      : options_(options), out_(out), roster_(roster), stats_(stats) {}
+                   Admission& admission, core::RunStats& stats)
+      : options_(options), out_(out), roster_(roster), admission_(admission), stats_(stats) {}
 
   // The worker repeats its message until it gets the set, or a refusal.
   void take(WorkerId worker, const protocol::OwnPartitions& own);
@@ -53,11 +53,11 @@ class DataSetAgreement {
   bool has_trained() const { return options_.history.restores || options_.history.reached > 0; }
   void answer_if_known();
   void note_sole_holders();
-  void refuse(WorkerId worker, const Error& error);
 
   const CoordinatorOptions& options_;
   core::Outbox& out_;
   const Roster& roster_;
+  Admission& admission_;
   core::RunStats& stats_;
   std::map<WorkerId, protocol::OwnPartitions> waiting_;
   std::set<WorkerId> sole_holders_;
