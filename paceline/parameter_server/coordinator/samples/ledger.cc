@@ -1,7 +1,6 @@
 #include "paceline/parameter_server/coordinator/samples/ledger.h"
 
 #include <algorithm>
-#include <iterator>
 
 #include "paceline/base/check.h"
 
@@ -28,24 +27,12 @@ std::optional<Batch> Ledger::lease(WorkerId worker, std::uint64_t size, std::uin
     ++superstep_;
     planned_ = plan_left_ = whole;
   }
-  Batch batch;
-  if (const auto found = returned_for(worker, others); found != returned_.end()) {
-    batch = found->second;
-    returned_.erase(found);
-    returned_count_ -= batch.count;
-    Batch rest = batch;
-    batch.count = std::min(size, batch.count);
-    rest.begin += batch.count;
-    rest.count -= batch.count;
-    put_back(rest);
-  } else {
-    batch = {.begin = next_, .count = std::min(size, samples_ - next_)};
-    next_ += batch.count;
-  }
+  Batch batch = peek(worker, others);
+  batch.count = std::min(size, batch.count);
+  take_out({batch.begin, batch.count});
   batch.planned = planned_;
   batch.superstep = superstep_;
   plan_left_ -= std::min(plan_left_, batch.count);
-  leased_ += batch.count;
   return batch;
 }
 
