@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/core/agreement.h"
 #include "paceline/core/verdict.h"
 #include "paceline/processing/residence.h"
 
@@ -12,16 +13,6 @@ namespace {
 constexpr std::size_t kMaxMarkers = 16;  // Maximum number of versions that servers may be apart.
 
 }  // namespace
-
-CachedModel::CachedModel(TableCache& tables, std::vector<Tensor> tensors,
-                         std::uint64_t dataset_size, std::string inputs,
-                         std::vector<protocol::Fact> facts, processing::Processor& processor)
-    : tables_(tables),
-      processor_(processor),
-      tensors_(std::move(tensors)),
-      dataset_size_(dataset_size),
-      inputs_(std::move(inputs)),
-      facts_(std::move(facts)) {}
 
 void CachedModel::note(const core::Received& received) {
   if (received.from != kCoordinator) return;
@@ -110,17 +101,17 @@ Payload CachedModel::piece(const protocol::FetchWeights& wanted) const {
 std::optional<core::Checkpoint> CachedModel::checkpoint() const {
   if (!cached_) return std::nullopt;
   const protocol::RunProgress& progress = cached_->marker.progress;
-  core::Checkpoint checkpoint{.tensors = tensors_,
-                              .inputs = inputs_,
+  core::Checkpoint checkpoint{.tensors = trainer_.tensors,
+                              .inputs = trainer_.inputs,
                               .start = cached_->welcome.start,
                               .seed = cached_->welcome.seed,
-                              .dataset_size = dataset_size_,
+                              .dataset_size = trainer_.dataset_size,
                               .version = cached_->marker.version,
                               .samples = progress.samples,
                               .samples_skipped = progress.samples_skipped,
                               .settled = progress.settled,
                               .policy_state = progress.policy,
-                              .facts = facts_,
+                              .facts = core::facts_of(trainer_.profile, trainer_.untrained),
                               .optimizer_lag = progress.samples};
   for (std::size_t s = 0; s < cached_->dense.size(); ++s) {
     const Payload values = on_host(shard(s));

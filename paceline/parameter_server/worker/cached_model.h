@@ -3,12 +3,11 @@
 #include <cstdint>
 #include <map>
 #include <optional>
-#include <string>
 #include <vector>
 
-#include "paceline/base/tensor.h"
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/io.h"
+#include "paceline/parameter_server/push/trainer.h"
 #include "paceline/parameter_server/tables/table_cache.h"
 #include "paceline/processing/processor.h"
 
@@ -25,11 +24,10 @@ namespace paceline::parameter_server {
 // It needs memory for the dense values of one model, and of a second while the next one arrives.
 class CachedModel {
  public:
-  // `tables` and `processor` outlive the cache. The other arguments are those of the worker's
-  // TrainerInfo. `facts` are as in a Checkpoint.
-  CachedModel(TableCache& tables, std::vector<Tensor> tensors, std::uint64_t dataset_size,
-              std::string inputs, std::vector<protocol::Fact> facts = {},
-              processing::Processor& processor = processing::serial_processor());
+  // All references outlive the cache.
+  CachedModel(TableCache& tables, const TrainerInfo& trainer,
+              processing::Processor& processor = processing::serial_processor())
+      : tables_(tables), trainer_(trainer), processor_(processor) {}
 
   void note(const core::Received& received);  // Call it with each message that the worker gets.
   void note(const core::Compute& step);       // Call it with each step that begins.
@@ -58,11 +56,8 @@ class CachedModel {
   Payload on_host(Payload values) const;
 
   TableCache& tables_;
+  const TrainerInfo& trainer_;
   processing::Processor& processor_;
-  const std::vector<Tensor> tensors_;
-  const std::uint64_t dataset_size_;
-  const std::string inputs_;
-  const std::vector<protocol::Fact> facts_;
   protocol::Welcome welcome_;
   std::optional<Weights> last_step_;
   std::map<Version, protocol::CommitMarker> markers_;

@@ -30,7 +30,8 @@ class CachedModelTest : public ::testing::Test {
 
   core::Outbox out_;
   TableCache tables_{out_, {}};
-  CachedModel cached_{tables_, {{"w", {3}}}, 100, "as they are"};
+  TrainerInfo trainer_{.tensors = {{"w", {3}}}, .dataset_size = 100, .inputs = "as they are"};
+  CachedModel cached_{tables_, trainer_};
 };
 
 TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {

@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/core/agreement.h"
 
 namespace paceline::parameter_server {
 namespace {
@@ -18,11 +17,7 @@ Worker::Worker(WorkerOptions options, BufferPool& pool)
     : backoff_(options.retry, options.retry_max),
       slot_(options.step_floor, core::BatchSplit::of(options.trainer.start)),
       options_(std::move(options)),
-      pool_(pool),
-      cached_(tables_, options_.trainer.tensors, options_.trainer.dataset_size,
-              options_.trainer.inputs,
-              core::facts_of(options_.trainer.profile, options_.trainer.untrained),
-              *options_.processor) {}
+      pool_(pool) {}
 
 core::Outputs Worker::step(Time now, const core::Input& input, core::Outputs outputs) {
   if (session_.state() == SessionState::Stopped) return outputs;

@@ -181,7 +181,7 @@ class Worker {
   WorkerOptions options_;
   BufferPool& pool_;
   TableCache tables_{out_, options_.trainer.tensors};
-  CachedModel cached_;
+  CachedModel cached_{tables_, options_.trainer, *options_.processor};
   CheckpointCollector collector_{out_, links_};
   ScriptStateClient script_{out_, links_, pool_, options_.trainer.parameter_count()};
 };
