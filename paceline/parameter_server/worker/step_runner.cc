@@ -8,9 +8,7 @@ namespace paceline::parameter_server {
 
 bool StepRunner::take(const protocol::Lease& lease) {
   // A lease may overtake the cancellation of the step before it.
-  if (lease.step == next_step_ || lease.step == next_step_ + 1) {
-    leased_[lease.step] = {lease.batch, lease.partitions, lease.coding, lease.lookahead};
-  }
+  if (lease.step == next_step_ || lease.step == next_step_ + 1) leased_[lease.step] = lease;
   if (lease.samples.first < confirmed_) return true;  // A newer lease has overtaken it.
   confirmed_ = lease.samples.first;
   has_more_ = lease.more;
@@ -27,18 +25,17 @@ bool StepRunner::take(const protocol::Lease& lease) {
 std::optional<core::Compute> StepRunner::begin() {
   const auto leased = leased_.find(next_step_);
   if (leased == leased_.end()) return std::nullopt;
-  const Terms terms = leased->second;
+  const protocol::Lease& terms = leased->second;
   const protocol::Range range = batch_at(stream_, used_, terms.batch * terms.partitions);
   if (range.count == 0) return std::nullopt;
 
-  leased_.erase(leased);
+  last_ = std::move(leased_.extract(leased).mapped());
   drop_before(stream_, used_);
   used_ += range.count;
   last_count_ = range.count;
-  last_ = terms;
   is_in_flight_ = true;
   return core::Compute{
-      .step = next_step_++, .begin = range.begin, .count = range.count, .batch = terms.batch};
+      .step = next_step_++, .begin = range.begin, .count = range.count, .batch = last_.batch};
 }
 
 // The next lease comes first only if the run has cancelled the last step.

@@ -49,18 +49,11 @@ class StepRunner {
   protocol::InFlight in_flight() const;
 
  private:
-  struct Terms {
-    std::uint64_t batch = 1;
-    std::uint32_t partitions = 1;
-    std::optional<protocol::Coding> coding = {};
-    std::optional<protocol::Lookahead> lookahead = {};
-  };
-
   Incarnation incarnation_;
-  std::map<Step, Terms> leased_;  // Steps that have not begun. There are at most two.
+  std::map<Step, protocol::Lease> leased_;  // Steps that have not begun. There are at most two.
   Step next_step_ = 0;
   std::uint64_t last_count_ = 0;
-  Terms last_;
+  protocol::Lease last_;
   bool is_in_flight_ = false;  // The run may still apply the step that began last.
 
   protocol::SampleStream stream_;             // Samples from the step that began last on.
