@@ -4,7 +4,6 @@
 #include <cmath>
 
 #include "paceline/optim/prediction.h"
-#include "paceline/parameter_server/push/push.h"
 
 namespace paceline::parameter_server {
 namespace {

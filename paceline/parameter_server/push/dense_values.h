@@ -2,7 +2,6 @@
 
 #include <cstddef>
 #include <span>
-#include <vector>
 
 #include "paceline/base/bytes.h"
 #include "paceline/optim/mean.h"
