@@ -5,6 +5,7 @@
 
 #include "paceline/lockstep/planner/spread.h"
 #include "paceline/protocol/validate.h"
+#include "tests/fixtures/lockstep/exchange/testing.h"
 
 namespace paceline::lockstep::aggregator_test {
 

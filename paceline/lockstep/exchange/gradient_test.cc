@@ -4,6 +4,7 @@
 
 #include "paceline/base/random.h"
 #include "paceline/lockstep/exchange/exchange.h"
+#include "tests/fixtures/lockstep/exchange/testing.h"
 
 namespace paceline::lockstep::gradient_test {
 

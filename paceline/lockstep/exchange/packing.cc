@@ -114,16 +114,6 @@ bool fits(const BucketFormat& format, const Payload& payload) {
   return payload && size_of(payload) == dense_bytes(format);
 }
 
-void unpack(const BucketFormat& format, const Payload& payload, std::span<float> values) {
-  if (format.compression != Compression::Sparse) {
-    processing::scatter(processing::serial_processor(), view_of(values, format.begin),
-                        dense_parts(format, payload));
-    return;
-  }
-  std::ranges::fill(values, 0.0F);
-  add_unpacked(format, payload, 1, values);
-}
-
 void add_unpacked(const BucketFormat& format, const Payload& payload, float factor,
                   std::span<float> sums) {
   for (const auto& [share, groups, body] : summands_of(format, payload)) {

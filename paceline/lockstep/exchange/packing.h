@@ -31,8 +31,6 @@ std::array<TensorView, 2> dense_parts(const BucketFormat& format, const Payload&
 Payload pack(const BucketFormat& format, std::span<const float> values, BufferPool& pool,
              std::uint32_t groups = 1, float limit = HUGE_VALF);
 bool fits(const BucketFormat& format, const Payload& payload);
-// The payload must fit.
-void unpack(const BucketFormat& format, const Payload& payload, std::span<float> values);
 // Adds the values of a sparse payload, times `factor`.
 void add_unpacked(const BucketFormat& format, const Payload& payload, float factor,
                   std::span<float> sums);

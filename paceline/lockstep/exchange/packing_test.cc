@@ -4,6 +4,8 @@
 
 #include <gtest/gtest.h>
 
+#include "tests/fixtures/lockstep/exchange/testing.h"
+
 namespace paceline::lockstep::packing_test {
 
 // A bucket has a flag of the header, a large value, and a small one that competes with it.

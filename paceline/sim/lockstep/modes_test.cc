@@ -5,6 +5,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/sim/lockstep/model.h"
+#include "tests/fixtures/lockstep/exchange/testing.h"
 #include "tests/sim/checked_run.h"
 
 namespace paceline::sim::lockstep::modes_test {
