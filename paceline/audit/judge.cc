@@ -116,7 +116,7 @@ AuditJudge::Case AuditJudge::case_of(const Comparison& found, const AuditAttempt
 // Only passes of the same samples can explain an error. If a late worker cuts the attempt short,
 // the error therefore stays, and pass() brings it into the verdict.
 void AuditJudge::note_errors(Case present, const Comparison& found, const AuditAttempt& attempt) {
-  if (attempt.roundoff() > 0) rounding_ = std::max(rounding_, Rounding::Slight);
+  if (attempt.roundoff() > 0) has_seen_rounding_ = true;
   if (attempt.has_controls()) uncontrolled_error_ = 0;
   if (present == Case::NeedsControls) uncontrolled_error_ = found.error;
   if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, unrepeated_error_);
@@ -162,10 +162,8 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
       .audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
       .warning = attempt.is_reference_free() ? kNotCompared : "",
       .limit = found.limit};
-  if (found.evidence != Comparison::Evidence::Parts) {
-    rounding_ = Rounding::NeedsControls;
+  if (found.evidence != Comparison::Evidence::Parts)
     decision.findings.push_back(rounding_finding(found));
-  }
   const bool is_clear = seen_error_ >= kClearError;
   const double error =
       std::max(std::exchange(seen_error_, 0), std::exchange(uncontrolled_error_, 0));

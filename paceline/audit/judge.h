@@ -49,10 +49,8 @@ class AuditJudge {
   AuditJudge(const protocol::Enroll& script, const core::LockstepStats& stats, Choices user)
       : script_(script), stats_(stats), user_(user) {}
 
-  // What the audits have seen of arithmetic below float32.
-  enum class Rounding : std::uint8_t { None, Slight, NeedsControls };
-
-  Rounding rounding() const { return rounding_; }
+  // Whether the audits have seen arithmetic below float32.
+  bool has_seen_rounding() const { return has_seen_rounding_; }
   bool wants_large_parts() const { return suspicion_.has_value(); }
   // Returns null while sketches are missing. `step` is the first step of the attempt.
   std::optional<AuditDecision> judge(const AuditAttempt& attempt, std::uint64_t step,
@@ -97,7 +95,7 @@ class AuditJudge {
   double unrepeated_error_ = 0;  // Error that repeats of the same samples may still explain.
   double seen_error_ = 0;        // Largest error since the last result that nothing has explained.
   double uncontrolled_error_ = 0;  // Error whose controls have not arrived.
-  Rounding rounding_ = Rounding::None;
+  bool has_seen_rounding_ = false;
   double largest_norm_ = 0;
   int failures_ = 0;  // Attempts of this audit that have failed.
   int retries_ = 0;   // Attempts of this audit that have shown nothing.

@@ -149,8 +149,7 @@ Needs::Audit Audits::needed_audit(const Plan& plan, std::uint64_t step) const {
 
 bool Audits::is_near_end(std::uint64_t step) const {
   const std::uint64_t end = job_.next_end(run_.progress.loop());
-  return schedule_.is_near_end(job_.script, step, end, run_.out.now(),
-                               judge_.rounding() != audit::AuditJudge::Rounding::None,
+  return schedule_.is_near_end(job_.script, step, end, run_.out.now(), judge_.has_seen_rounding(),
                                has_costly_audits(job_.plan, job_.script));
 }
 
