@@ -39,12 +39,11 @@ class AuditSchedule {
     const bool wants_epoch = script.epoch_steps >= kLongEpoch || end >= step_ + gap;
     return script.last_step > 0 || (end >= step_ + kTrialSteps && (wants_epoch || now >= next_));
   }
-  // Returns about how many steps lie between two such audits if the last step is unknown.
-  static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step,
-                                     bool is_costly) {
+  // Returns about how many steps lie between two such audits if they are costly, and the last step
+  // is unknown.
+  static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step) {
     if (script.epoch_steps >= kLongEpoch) return script.epoch_steps;
-    return std::max(
-        {script.epoch_steps, kTrialSteps, step / 4, is_costly ? std::min(step, kCostlyGap) : 0});
+    return std::max({script.epoch_steps, kTrialSteps, step / 4, std::min(step, kCostlyGap)});
   }
 
   void require(bool is_required) { is_required_ = is_required; }

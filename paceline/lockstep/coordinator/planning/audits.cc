@@ -174,7 +174,7 @@ double Audits::gap() const {
   if (script.last_step > 0) return static_cast<double>(script.last_step);
   const auto half_of_rest = static_cast<std::uint64_t>(job_.planner_input.steps_left / 2);
   return static_cast<double>(
-      AuditSchedule::gap_near_ends(script, run_.progress.step() + half_of_rest, true));
+      AuditSchedule::gap_near_ends(script, run_.progress.step() + half_of_rest));
 }
 
 // Says whether the plan's other workers can make a step during the reference pass. That step may

@@ -18,11 +18,10 @@ void Round::retire(WorkerId worker, State state) {
   if (own == State::Working || own == State::Late) own = state;
 }
 
-void Round::tell_all(core::Outbox& out, const protocol::Message& message,
-                     const Payload& payload) const {
+void Round::tell_all(core::Outbox& out, const protocol::Message& message) const {
   for (const auto& [worker, share] : shares) {
     if (share.state == State::Working || share.state == State::Late)
-      out.send(worker_node(worker), message, payload);
+      out.send(worker_node(worker), message);
   }
 }
 

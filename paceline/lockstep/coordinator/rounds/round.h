@@ -58,8 +58,7 @@ struct Round {
   void expect_final_merge() {
     assign.encoding.bits = std::max(assign.encoding.bits, assign.encoding.final_bits);
   }
-  void tell_all(core::Outbox& out, const protocol::Message& message,
-                const Payload& payload = {}) const;
+  void tell_all(core::Outbox& out, const protocol::Message& message) const;
 
   protocol::Assign assign;              // Without parts.
   std::optional<AuditStep> audit = {};  // Replaces the first step.
