@@ -1,7 +1,6 @@
 #include "paceline/lockstep/exchange/aggregator.h"
 
 #include <algorithm>
-#include <utility>
 #include <vector>
 
 #include "paceline/base/check.h"

@@ -1,7 +1,6 @@
 #include "paceline/lockstep/coordinator/recovery/catch_up.h"
 
 #include <algorithm>
-#include <cmath>
 #include <utility>
 
 #include "paceline/base/check.h"
