@@ -6,6 +6,7 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/run_state.h"
 
 namespace paceline::monitoring {
 namespace {
@@ -39,12 +40,8 @@ bool is_lost_host(const Json& host, const std::set<std::uint64_t>& disconnected)
 
 // Two hosts may have one name. Their workers have unique ones.
 std::string unique_host_name(const Json& host, const Json& status) {
-  for (const Json& worker : list(status, "workers")) {
-    const bool is_own =
-        whole_number(host, "workers") > 0 && field(worker, "rank") == field(host, "first_worker");
-    if (is_own && !text(worker, "host").empty()) return text(worker, "host");
-  }
-  return text(host, "name");
+  const std::string name = text(find_worker(status, field(host, "first_worker")), "host");
+  return whole_number(host, "workers") > 0 && !name.empty() ? name : text(host, "name");
 }
 
 }  // namespace

@@ -92,6 +92,13 @@ RunState run_state(const Json& status, const Json& summary, std::optional<double
   return {phase, phase, phase == "waiting" || phase == "silent" ? "warn" : "good"};
 }
 
+Json find_worker(const Json& status, const Json& rank) {
+  for (const Json& worker : list(status, "workers")) {
+    if (field(worker, "rank") == rank) return worker;
+  }
+  return nullptr;
+}
+
 WorkerCondition condition_of(const Json& worker) {
   using enum WorkerCondition;
   if (field(worker, "present") == false) return field(worker, "steps") == 0 ? Starting : Away;

@@ -32,6 +32,8 @@ enum class WorkerCondition : std::uint8_t {
   Working,
 };
 
+// Returns the entry of the status's `workers` that has this rank, or null.
+Json find_worker(const Json& status, const Json& rank);
 // `worker` is an entry of the status's `workers`.
 WorkerCondition condition_of(const Json& worker);
 std::string_view to_string(WorkerCondition condition);  // Empty for Working.

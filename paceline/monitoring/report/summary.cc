@@ -16,6 +16,7 @@
 #include "paceline/monitoring/report/estimate.h"
 #include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/lost_hosts.h"
+#include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/scores.h"
 #include "paceline/monitoring/report/stalls.h"
 
@@ -39,21 +40,15 @@ Json step_of(const core::Failure& failure, const Json& status) {
   return nullptr;
 }
 
-Json machine_of(const core::Failure& failure, const Json& status) {
-  for (const Json& worker : list(status, "workers")) {
-    if (field(worker, "rank") == failure.node.index) return field(worker, "machine");
-  }
-  return nullptr;
-}
-
 Json failure_json(const core::Failure& failure, const Json& status) {
   const bool is_worker = failure.node.role == Role::Worker;
+  const Json worker = is_worker ? find_worker(status, failure.node.index) : Json();
   return {{"role", to_string(failure.node.role)},
           {"rank", failure.node.index},
           {"cause", to_string(failure.cause)},
           {"signal", failure.signal == 0 ? Json(nullptr) : Json(failure.signal)},
           {"exit_code", failure.exit_code == 0 ? Json(nullptr) : Json(failure.exit_code)},
-          {"machine", is_worker ? machine_of(failure, status) : Json(nullptr)},
+          {"machine", field(worker, "machine")},
           {"at_seconds", to_seconds(failure.at)},
           {"at_step", is_worker ? Json(failure.at_step) : Json(nullptr)},
           {"step", is_worker ? step_of(failure, status) : Json(nullptr)},

@@ -81,7 +81,6 @@ void EventLog::compare_workers(const Json& status, double now, bool is_news) {
 
 void EventLog::compare_stalls(const Json& before, const Json& status, double now, double offset) {
   const Json& earlier = list(before, "stalls");
-  const Json& workers = list(status, "workers");
   for (const Json& stall : list(status, "stalls")) {
     const Json& rank = field(stall, "rank");
     const auto known = std::ranges::find_if(earlier, [&](const Json& each) {
@@ -91,18 +90,17 @@ void EventLog::compare_stalls(const Json& before, const Json& status, double now
     const std::optional<double> away = number(stall, "late_seconds");
     const bool has_ended = away && (is_new || !number(*known, "late_seconds"));
     if (!is_new && !has_ended) continue;
-    const auto worker = std::ranges::find_if(
-        workers, [&](const Json& each) { return field(each, "rank") == rank; });
-    if (worker == workers.end()) continue;
+    const Json worker = find_worker(status, rank);
+    if (worker.is_null()) continue;
     const double at = offset + number(stall, "at_seconds").value_or(0);
     if (is_new) {
       add(Kind::Late, std::clamp(at, 0.0, now), lane_of(rank),
-          cat(worker_name(*worker), " stalled", at_step_text(stall), ", and the others took over"));
+          cat(worker_name(worker), " stalled", at_step_text(stall), ", and the others took over"));
     }
     // A stall also ends when the run loses the worker.
-    if (has_ended && field(*worker, "present") != false) {
+    if (has_ended && field(worker, "present") != false) {
       add(Kind::Back, std::clamp(at + *away, 0.0, now), lane_of(rank),
-          cat(worker_name(*worker), " is back after ", fixed(*away, 1), " s"));
+          cat(worker_name(worker), " is back after ", fixed(*away, 1), " s"));
     }
   }
 }

@@ -12,6 +12,7 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/monitoring/report/estimate.h"
+#include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/monitoring/report/waiting.h"
 
@@ -125,12 +126,8 @@ void Observer::on_freeze(Time now, Duration length) {
 
 void Observer::add_workers(Time now, const core::RunStats& stats) {
   while (workers_.size() < stats.workers.size()) {
-    const Json& before = list(options_.before.status, "workers");
     // In a large run, this host may have known only its own workers.
-    const auto known = std::find_if(before.begin(), before.end(), [&](const Json& worker) {
-      return field(worker, "rank") == workers_.size();
-    });
-    workers_.emplace_back(to_seconds(now), known != before.end() ? *known : Json());
+    workers_.emplace_back(to_seconds(now), find_worker(options_.before.status, workers_.size()));
   }
 }
 
