@@ -16,13 +16,8 @@ std::set<std::uint64_t> disconnected_workers(const Json& status,
                                              std::span<const core::Failure> failures) {
   std::set<std::uint64_t> ranks;
   for (const core::Failure& failure : failures) {
-    const auto is_unresolved = [&](const Json& alert) {
-      return field(alert, "kind") == "lost" && field(alert, "active") == true &&
-             field(alert, "rank") == failure.node.index &&
-             number(alert, "at_seconds") == to_seconds(failure.at);
-    };
     if (failure.cause == core::FailureCause::Connection &&
-        std::ranges::any_of(list(status, "alerts"), is_unresolved))
+        field(find_alert(status, failure), "active") == true)
       ranks.insert(failure.node.index);
   }
   return ranks;
@@ -45,6 +40,15 @@ std::string unique_host_name(const Json& host, const Json& status) {
 }
 
 }  // namespace
+
+Json find_alert(const Json& status, const core::Failure& failure) {
+  for (const Json& alert : list(status, "alerts")) {
+    if (field(alert, "kind") == "lost" && field(alert, "rank") == failure.node.index &&
+        number(alert, "at_seconds") == to_seconds(failure.at))
+      return alert;
+  }
+  return nullptr;
+}
 
 std::vector<std::string> lost_hosts(const Json& status, std::span<const core::Failure> failures) {
   const std::set<std::uint64_t> disconnected = disconnected_workers(status, failures);

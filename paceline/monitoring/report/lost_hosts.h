@@ -9,6 +9,9 @@
 
 namespace paceline::monitoring {
 
+// Returns the status's alert about this failure, or null.
+Json find_alert(const Json& status, const core::Failure& failure);
+
 // Returns the names of the hosts that the run has lost, and that were not back at its last status.
 std::vector<std::string> lost_hosts(const Json& status, std::span<const core::Failure> failures);
 

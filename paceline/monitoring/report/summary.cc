@@ -30,19 +30,11 @@ Json staleness_json(const core::RunStats& stats) {
           {"max", stats.pushes.staleness.rbegin()->first}};
 }
 
-// Only the observer knows how a script counts its steps, so its alert has the run's step.
-Json step_of(const core::Failure& failure, const Json& status) {
-  for (const Json& alert : list(status, "alerts")) {
-    if (field(alert, "kind") == "lost" && field(alert, "rank") == failure.node.index &&
-        number(alert, "at_seconds") == to_seconds(failure.at))
-      return field(alert, "step");
-  }
-  return nullptr;
-}
-
 Json failure_json(const core::Failure& failure, const Json& status) {
   const bool is_worker = failure.node.role == Role::Worker;
   const Json worker = is_worker ? find_worker(status, failure.node.index) : Json();
+  // Only the observer knows how a script counts its steps, so its alert has the run's step.
+  const Json alert = is_worker ? find_alert(status, failure) : Json();
   return {{"role", to_string(failure.node.role)},
           {"rank", failure.node.index},
           {"cause", to_string(failure.cause)},
@@ -51,7 +43,7 @@ Json failure_json(const core::Failure& failure, const Json& status) {
           {"machine", field(worker, "machine")},
           {"at_seconds", to_seconds(failure.at)},
           {"at_step", is_worker ? Json(failure.at_step) : Json(nullptr)},
-          {"step", is_worker ? step_of(failure, status) : Json(nullptr)},
+          {"step", field(alert, "step")},
           {"text", or_null(failure.text)}};
 }
 
