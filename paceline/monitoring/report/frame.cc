@@ -68,16 +68,6 @@ std::optional<Point> point_of(const Json& json) {
   return Point{name, *step, *seconds, *value, *weight};
 }
 
-std::optional<Span> span_of(const Json& json) {
-  if (!json.is_array() || json.size() != 4) return {};
-  const auto worker = count_of(json[0], UINT32_MAX);
-  const auto state = count_of(json[1], kWorkerStates - 1);
-  const auto begin = moment_of(json[2]);
-  const auto end = moment_of(json[3]);
-  if (!worker || !state || !begin || !end || *end < *begin) return {};
-  return Span{static_cast<std::uint32_t>(*worker), static_cast<WorkerState>(*state), *begin, *end};
-}
-
 template <typename T, typename Read>
 bool read_all(const Json& json, std::size_t max_count, Read read, std::vector<T>& out) {
   if (!json.is_array() || json.size() > max_count) return false;
@@ -125,6 +115,16 @@ Json to_json(const Frame& frame) {
           {"spans", std::move(spans)},
           {"barriers", std::move(barriers)},
           {"left_out", std::move(left_out)}};
+}
+
+std::optional<Span> span_of(const Json& json) {
+  if (!json.is_array() || json.size() != 4) return {};
+  const auto worker = count_of(json[0], UINT32_MAX);
+  const auto state = count_of(json[1], kWorkerStates - 1);
+  const auto begin = moment_of(json[2]);
+  const auto end = moment_of(json[3]);
+  if (!worker || !state || !begin || !end || *end < *begin) return {};
+  return Span{static_cast<std::uint32_t>(*worker), static_cast<WorkerState>(*state), *begin, *end};
 }
 
 std::optional<LeftOut> left_out_of(const Json& json) {

@@ -76,7 +76,8 @@ inline double round_seconds(double seconds) { return std::round(seconds * 1e4) /
 Json to_json(const Frame& frame);
 // Returns null unless `json` is a frame within the limits. Anybody may have written it.
 std::optional<Frame> frame_of(const Json& json);
-// Reads [rank, begin, end] in the same way.
+// These read [rank, state, begin, end] and [rank, begin, end] in the same way.
+std::optional<Span> span_of(const Json& json);
 std::optional<LeftOut> left_out_of(const Json& json);
 
 // Returns at most `bytes` of the text as valid UTF-8. A question mark replaces each invalid byte.

@@ -124,16 +124,11 @@ void RecentSpans::write(Json& timeline, std::optional<double> since) const {
 RecentSpans RecentSpans::from_json(const Json& timeline, double now) {
   RecentSpans recent;
   recent.dropped_until_ = number_up_to(field(timeline, "spans_from"), now).value_or(0);
-  for (const Json& span : list(timeline, "spans")) {
-    if (!span.is_array() || span.size() != 4) continue;
-    const auto lane = lane_of(span[0]);
-    const auto state = number_up_to(span[1], kWorkerStates - 1);
-    const auto begin = number_up_to(span[2], now);
-    const auto end = number_up_to(span[3], now);
-    if (!lane || !state || !begin || !end) continue;
-    recent.is_closed_.set(*lane);
-    recent.add({static_cast<std::uint32_t>(*lane),
-                static_cast<WorkerState>(static_cast<int>(*state)), *begin, *end});
+  for (const Json& each : list(timeline, "spans")) {
+    const auto span = span_of(each);
+    if (!span || span->worker >= kMaxLanes || span->begin < 0 || span->end > now) continue;
+    recent.is_closed_.set(span->worker);
+    recent.add(*span);
   }
   for (const Json& barrier : list(timeline, "barriers")) {
     if (const auto at = number_up_to(barrier, now)) recent.add_barrier(*at);
