@@ -1,7 +1,6 @@
 #include "paceline/experiments/sim_observer.h"
 
 #include <algorithm>
-#include <numeric>
 
 #include "paceline/monitoring/report/observer/worker_watch.h"
 
@@ -21,12 +20,12 @@ bool has_no_samples_left(const core::RunStats& stats, std::uint32_t worker) {
 
 // Returns totals that add up to `seconds`, with the waits of `wait_share`. Any other idle time
 // counts as away.
-monitoring::Timeline::Totals as_measured(monitoring::Timeline::Totals totals,
-                                         const core::WorkerStats& worker, double seconds) {
+monitoring::StateSeconds as_measured(monitoring::StateSeconds totals,
+                                     const core::WorkerStats& worker, double seconds) {
   using monitoring::WorkerState;
   double& waiting = totals[static_cast<std::size_t>(WorkerState::Waiting)];
   waiting = 0;
-  const double others = std::accumulate(totals.begin(), totals.end(), 0.0);
+  const double others = monitoring::sum_of(totals);
   const double rest = std::max(0.0, seconds - to_seconds(worker.waited));
   for (double& total : totals) total *= others > rest ? rest / others : 1;
   totals[static_cast<std::size_t>(WorkerState::Away)] += std::max(0.0, rest - others);
@@ -110,12 +109,12 @@ monitoring::Json SimObserver::status(double seconds, const core::RunStats& stats
   const bool ends_with_update = is_finished_ && !is_cut;
   const double measured =
       ends_with_update ? to_seconds(stats.last_applied - stats.started) : seconds;
-  monitoring::Timeline::Totals time{};
+  monitoring::StateSeconds time{};
   std::uint64_t steps = 0;
   Json workers = Json::array();
   for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
     const core::WorkerStats& worker = stats.workers[w];
-    monitoring::Timeline::Totals totals = lanes_.totals(w);
+    monitoring::StateSeconds totals = lanes_.totals(w);
     if (is_finished_ || has_no_samples_left(stats, w))
       totals = as_measured(totals, worker, measured);
     std::ranges::transform(time, totals, time.begin(), std::plus());
@@ -133,7 +132,7 @@ monitoring::Json SimObserver::status(double seconds, const core::RunStats& stats
     each["samples_share"] = std::min(1.0, static_cast<double>(worker.applied.samples) /
                                               static_cast<double>(stats.samples.applied));
   }
-  const double all = std::accumulate(time.begin(), time.end(), 0.0);
+  const double all = monitoring::sum_of(time);
   return {{"phase", ended_ ? "done" : "training"},
           {"policy", options_.policy},
           {"seconds", seconds},

@@ -1,7 +1,9 @@
 #pragma once
 
+#include <array>
 #include <cmath>
 #include <cstdint>
+#include <numeric>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -20,6 +22,12 @@ enum class WorkerState : std::uint8_t { Computing, Sending, Waiting, Away, Late,
 inline constexpr std::size_t kWorkerStates = 6;
 inline constexpr const char* kWorkerStateNames[kWorkerStates] = {
     "computing", "sending", "waiting", "away", "late", "catching_up"};
+
+// The time that was spent in each WorkerState.
+using StateSeconds = std::array<double, kWorkerStates>;
+inline double sum_of(const StateSeconds& seconds) {
+  return std::accumulate(seconds.begin(), seconds.end(), 0.0);
+}
 
 struct Span {
   std::uint32_t worker = 0;

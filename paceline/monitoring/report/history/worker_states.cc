@@ -2,25 +2,18 @@
 
 #include <algorithm>
 #include <cmath>
-#include <numeric>
 
 namespace paceline::monitoring {
 namespace {
-
-using ByWorkerState = std::array<double, kWorkerStates>;
-
-double sum_of(const ByWorkerState& parts) {
-  return std::accumulate(parts.begin(), parts.end(), 0.0);
-}
 
 std::optional<double> number_up_to(const Json& json, double max_value) {
   const auto value = as_number(json);
   return value && *value >= 0 && *value <= max_value ? value : std::nullopt;
 }
 
-std::optional<ByWorkerState> worker_state_totals(const Json& worker) {
+std::optional<StateSeconds> worker_state_totals(const Json& worker) {
   const Json& seconds = field(worker, "seconds");
-  ByWorkerState totals;
+  StateSeconds totals;
   for (std::size_t i = 0; i < kWorkerStates; ++i) {
     const auto total = number_up_to(field(seconds, kWorkerStateNames[i]), kMaxSeconds);
     if (!total) return {};
@@ -30,7 +23,7 @@ std::optional<ByWorkerState> worker_state_totals(const Json& worker) {
 }
 
 // Rounds the running sum, so that the percents add up to 100.
-Json percents_of(const ByWorkerState& seconds) {
+Json percents_of(const StateSeconds& seconds) {
   const double all = sum_of(seconds);
   if (all < 1e-6) return nullptr;
   Json::array_t percents(kWorkerStates);
@@ -143,7 +136,7 @@ void Overview::advance(double now) {
   now_ = now;
   for (; now_ > width_ * kMaxBuckets; width_ *= 2) {
     for (Lane& lane : lanes_) {
-      std::vector<Seconds> wider((lane.buckets.size() + 1) / 2);
+      std::vector<StateSeconds> wider((lane.buckets.size() + 1) / 2);
       for (std::size_t i = 0; i < lane.buckets.size(); ++i) {
         for (std::size_t k = 0; k < kWorkerStates; ++k) wider[i / 2][k] += lane.buckets[i][k];
       }
@@ -152,9 +145,9 @@ void Overview::advance(double now) {
   }
 }
 
-void Overview::spread(Lane& lane, const Seconds& totals) const {
+void Overview::spread(Lane& lane, const StateSeconds& totals) const {
   const bool has_fallen = sum_of(totals) < sum_of(lane.totals);
-  Seconds grown;
+  StateSeconds grown;
   for (std::size_t k = 0; k < kWorkerStates; ++k)
     grown[k] = std::max(0.0, totals[k] - (has_fallen ? 0 : lane.totals[k]));
   const double all = sum_of(grown);
@@ -206,7 +199,7 @@ Overview Overview::from_json(const Json& json, const Json& status, double now) {
   const auto count = static_cast<std::size_t>(std::ceil(now / overview.width_));
   for (std::size_t rank = 0; rank < std::min(lanes.size(), kMaxLanes); ++rank) {
     if (!lanes[rank].is_array()) continue;
-    std::vector<Seconds>& buckets = overview.lanes_[rank].buckets;
+    std::vector<StateSeconds>& buckets = overview.lanes_[rank].buckets;
     buckets.resize(std::min(count, lanes[rank].size()));
     for (std::size_t i = 0; i < buckets.size(); ++i) {
       const Json& percents = lanes[rank][i];

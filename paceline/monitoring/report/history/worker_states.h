@@ -1,6 +1,5 @@
 #pragma once
 
-#include <array>
 #include <bitset>
 #include <deque>
 #include <optional>
@@ -57,15 +56,14 @@ class Overview {
   static Overview from_json(const Json& json, const Json& status, double now);
 
  private:
-  using Seconds = std::array<double, kWorkerStates>;
   struct Lane {
-    Seconds totals = {};
+    StateSeconds totals = {};
     double seen = 0;  // Time of the totals.
-    std::vector<Seconds> buckets = {};
+    std::vector<StateSeconds> buckets = {};
   };
 
   void advance(double now);
-  void spread(Lane& lane, const Seconds& totals) const;
+  void spread(Lane& lane, const StateSeconds& totals) const;
 
   std::vector<Lane> lanes_;
   double width_ = 0.25;  // seconds

@@ -30,7 +30,7 @@ class Lanes {
   // describe the present. The lanes begin and end with the training.
   void drain_into(Frame& frame, const core::RunStats& stats);
   // Returns the worker's seconds under this coordinator, up to the last drain_into().
-  Timeline::Totals totals(std::uint32_t worker) const { return timeline_.totals(worker); }
+  StateSeconds totals(std::uint32_t worker) const { return timeline_.totals(worker); }
 
  private:
   Lane* find(NodeId node);

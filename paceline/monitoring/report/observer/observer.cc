@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <cmath>
-#include <numeric>
 #include <utility>
 
 #include "paceline/base/json.h"
@@ -459,18 +458,15 @@ void Observer::add_speed(Json& status, const core::RunStats& stats, double batch
       parts > 0 && worker_steps ? Json(std::min(1.0, *worker_steps / parts)) : Json();
 }
 
-Timeline::Totals Observer::totals_of(std::uint32_t rank) const {
+StateSeconds Observer::totals_of(std::uint32_t rank) const {
   return workers_[rank].with_earlier(lanes_.totals(rank));
 }
 
 // A machine that joins again gets new ranks. Its old ranks count as away only until then.
 Json Observer::time_json(const core::RunStats& stats) const {
-  const auto sum_of = [](const Timeline::Totals& totals) {
-    return std::accumulate(totals.begin(), totals.end(), 0.0);
-  };
-  Timeline::Totals all{};
+  StateSeconds all{};
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
-    Timeline::Totals totals = totals_of(rank);
+    StateSeconds totals = totals_of(rank);
     double& away = totals[static_cast<std::size_t>(WorkerState::Away)];
     const std::string& machine = stats.workers[rank].machine;
     const bool has_left = !workers_[rank].is_present() && !machine.empty();
@@ -571,7 +567,7 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   double all = 0;
   bool is_steady = true;  // They have sent in each period.
   for (std::size_t period = 1; period < spent_.size(); ++period) {
-    Timeline::Totals added{};
+    StateSeconds added{};
     for (std::size_t w = 0; w < spent_[period - 1].workers.size(); ++w) {
       for (std::size_t i = 0; i < kWorkerStates; ++i) {
         added[i] += spent_[period].workers[w][i] - spent_[period - 1].workers[w][i];

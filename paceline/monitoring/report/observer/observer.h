@@ -59,7 +59,7 @@ class Observer {
   // Each worker had spent its time so at that moment.
   struct Spent {
     double seconds = 0;
-    std::vector<Timeline::Totals> workers;
+    std::vector<StateSeconds> workers;
     bool is_cut_off = false;  // One worker trained alone, because the network is too slow for more.
   };
 
@@ -79,7 +79,7 @@ class Observer {
   std::string name_of(const core::RunStats& stats, std::uint32_t rank) const;
   Json workers_json(Time now, const core::RunStats& stats, double batch_samples) const;
   void add_speed(Json& status, const core::RunStats& stats, double batch_samples) const;
-  Timeline::Totals totals_of(std::uint32_t rank) const;
+  StateSeconds totals_of(std::uint32_t rank) const;
   Json time_json(const core::RunStats& stats) const;
   AdviceSettings settings_of(const core::RunStats& stats) const;
 

@@ -62,8 +62,8 @@ void Timeline::drain_into(Frame& frame) {
   left_out_.clear();
 }
 
-Timeline::Totals Timeline::totals(std::uint32_t worker) const {
-  return worker < lanes_.size() ? lanes_[worker].drained : Totals{};
+StateSeconds Timeline::totals(std::uint32_t worker) const {
+  return worker < lanes_.size() ? lanes_[worker].drained : StateSeconds{};
 }
 
 }  // namespace paceline::monitoring

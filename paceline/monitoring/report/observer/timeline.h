@@ -1,6 +1,5 @@
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <deque>
 #include <optional>
@@ -14,8 +13,6 @@ namespace paceline::monitoring {
 // simulator both feed it. A worker's spans never overlap, and leave no gap after its first one.
 class Timeline {
  public:
-  using Totals = std::array<double, kWorkerStates>;  // seconds
-
   // The worker does this from `at` on. A time before its last change, or before the last
   // drain_into(), counts as that time. The first change of a worker may have any time.
   void begin(std::uint32_t worker, WorkerState state, double at);
@@ -28,15 +25,15 @@ class Timeline {
   // there are too many, it leaves out the oldest. The totals still count them.
   void drain_into(Frame& frame);
   // Returns how long the worker has done each, up to the last drain_into().
-  Totals totals(std::uint32_t worker) const;
+  StateSeconds totals(std::uint32_t worker) const;
 
  private:
   struct Lane {
     std::optional<Span> open;              // Ends at the last change.
     WorkerState next = WorkerState::Away;  // State since the last change.
     bool ends_step = false;                // Whether a step ends where `open` ends.
-    Totals counted = {};
-    Totals drained = {};
+    StateSeconds counted = {};
+    StateSeconds drained = {};
   };
   void advance(Lane& lane, double to);
   void close(Lane& lane);

@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/monitoring/report/frame.h"
-
 namespace paceline::monitoring {
 namespace {
 
@@ -14,7 +12,7 @@ Json null_if_zero(std::uint64_t count) { return count > 0 ? Json(count) : Json()
 
 }  // namespace
 
-Json worker_states_json(const Timeline::Totals& totals, double factor) {
+Json worker_states_json(const StateSeconds& totals, double factor) {
   Json json;
   for (std::size_t i = 0; i < kWorkerStates; ++i) json[kWorkerStateNames[i]] = factor * totals[i];
   return json;
@@ -100,7 +98,7 @@ bool WorkerWatch::is_silent(double seconds, double model_bytes) const {
   return is_present_ && heard_ && seconds - std::max(*heard_, forgiven_) > kUsualSilence + transfer;
 }
 
-Timeline::Totals WorkerWatch::with_earlier(Timeline::Totals totals) const {
+StateSeconds WorkerWatch::with_earlier(StateSeconds totals) const {
   for (std::size_t i = 0; i < kWorkerStates; ++i) totals[i] += earlier_[i];
   return totals;
 }

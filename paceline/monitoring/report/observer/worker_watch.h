@@ -6,14 +6,13 @@
 
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/frame.h"
 #include "paceline/monitoring/report/observer/pace.h"
-#include "paceline/monitoring/report/observer/timeline.h"
 
 namespace paceline::monitoring {
 
 // Returns the totals by the names of the worker states, each times `factor`.
-Json worker_states_json(const Timeline::Totals& totals, double factor = 1);
+Json worker_states_json(const StateSeconds& totals, double factor = 1);
 
 // A WorkerWatch holds what the observer knows of one worker beyond the coordinator's statistics.
 // All times are seconds of the run's clock.
@@ -44,7 +43,7 @@ class WorkerWatch {
   // Returns true if the worker has been silent for longer than a healthy one.
   bool is_silent(double seconds, double model_bytes) const;
   // Adds the seconds under earlier coordinators.
-  Timeline::Totals with_earlier(Timeline::Totals totals) const;
+  StateSeconds with_earlier(StateSeconds totals) const;
 
   // Amounts per second. `busy` counts the seconds in which the worker computes.
   struct Rates {
@@ -66,7 +65,7 @@ class WorkerWatch {
 
   double added_;
   std::string host_;
-  Timeline::Totals earlier_ = {};
+  StateSeconds earlier_ = {};
   bool is_admitted_ = false;
   bool is_present_ = false;
   std::optional<double> join_requested_;  // Time of its last request to join.
