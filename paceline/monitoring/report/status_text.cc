@@ -355,16 +355,6 @@ std::string block_metrics(const Json& status, const Window& window) {
   return line.add_cell(mode.empty() ? text(status, "policy") : cat("mode ", mode), kSgrDim).str();
 }
 
-// Pads the cells of one column to the same width.
-void align_cells(std::vector<std::vector<std::string>>& rows, std::size_t column, bool is_right) {
-  std::size_t width = 0;
-  for (const auto& row : rows) width = std::max(width, columns_of(row[column]));
-  for (auto& row : rows) {
-    std::string& cell = row[column];
-    cell.insert(is_right ? 0 : cell.size(), width - columns_of(cell), ' ');
-  }
-}
-
 // Returns a line for each machine. A run on one machine gets a line for each worker instead.
 std::vector<std::string> block_machines(const Json& status, const Window& window,
                                         std::size_t max_lines) {

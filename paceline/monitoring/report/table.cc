@@ -5,6 +5,7 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/printable.h"
+#include "paceline/base/text.h"
 
 namespace paceline::monitoring {
 
@@ -12,6 +13,15 @@ namespace paceline::monitoring {
 std::size_t columns_of(std::string_view text) {
   return static_cast<std::size_t>(std::ranges::count_if(
       text, [](char c) { return (static_cast<unsigned char>(c) & 0xC0U) != 0x80U; }));
+}
+
+void align_cells(std::vector<std::vector<std::string>>& rows, std::size_t column, bool is_right) {
+  std::size_t width = 0;
+  for (const auto& row : rows) width = std::max(width, columns_of(row[column]));
+  for (auto& row : rows) {
+    std::string& cell = row[column];
+    cell.insert(is_right ? 0 : cell.size(), width - columns_of(cell), ' ');
+  }
 }
 
 Table::Table(std::vector<Column> columns) : columns_(std::move(columns)) {
@@ -28,20 +38,13 @@ void Table::add(std::vector<std::string> cells) {
 }
 
 std::string Table::text() const {
-  std::vector<std::size_t> widths(columns_.size());
-  for (const std::vector<std::string>& cells : rows_) {
-    for (std::size_t i = 0; i < cells.size(); ++i)
-      widths[i] = std::max(widths[i], columns_of(cells[i]));
-  }
+  std::vector<std::vector<std::string>> rows = rows_;
+  for (std::size_t i = 0; i < columns_.size(); ++i)
+    align_cells(rows, i, columns_[i].align == Align::Right);
 
   std::string out;
-  for (const std::vector<std::string>& cells : rows_) {
-    std::string text;
-    for (std::size_t i = 0; i < cells.size(); ++i) {
-      const std::string fill(widths[i] - columns_of(cells[i]), ' ');
-      if (i > 0) text += "  ";
-      text += columns_[i].align == Align::Right ? fill + cells[i] : cells[i] + fill;
-    }
+  for (const std::vector<std::string>& cells : rows) {
+    std::string text = join(cells, "  ");
     text.erase(text.find_last_not_of(' ') + 1);
     out += text + '\n';
   }

@@ -8,6 +8,8 @@ namespace paceline::monitoring {
 
 // Returns the width of a text, with one column for each character.
 std::size_t columns_of(std::string_view text);
+// Pads the cells of one column to the same width.
+void align_cells(std::vector<std::vector<std::string>>& rows, std::size_t column, bool is_right);
 
 // A Table aligns text for a terminal. Each column is as wide as its widest cell.
 class Table {
