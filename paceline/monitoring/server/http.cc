@@ -160,9 +160,7 @@ class BeastServer final : public HttpServer {
     });
   }
 
-  net::Address address() const override {
-    return {.host = here_.address().to_string(), .port = here_.port()};
-  }
+  std::uint16_t port() const override { return here_.port(); }
 
  private:
   void serve() {

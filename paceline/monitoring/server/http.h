@@ -1,5 +1,6 @@
 #pragma once
 
+#include <cstdint>
 #include <functional>
 #include <memory>
 #include <optional>
@@ -35,7 +36,7 @@ class HttpServer {
                                                   std::function<Response(const Request&)> handle);
   // Waits up to a second for the responses that are on their way.
   virtual ~HttpServer() = default;
-  virtual net::Address address() const = 0;  // With the numeric host and the actual port.
+  virtual std::uint16_t port() const = 0;  // The actual one.
 };
 
 }  // namespace paceline::monitoring

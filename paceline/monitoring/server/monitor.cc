@@ -47,7 +47,7 @@ Result<std::string> Monitor::serve(DashboardOptions options) {
   auto server = HttpServer::open(address, [this](const Request& asked) { return answer(asked); });
   if (!server) return fail(server.error());
   server_ = std::move(*server);
-  address.port = server_->address().port;
+  address.port = server_->port();
   if (is_everywhere) {
     std::vector<std::string> hosts = os::own_hosts();
     if (address.host != "::") std::erase_if(hosts, os::is_ipv6);

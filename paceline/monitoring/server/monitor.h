@@ -34,10 +34,6 @@ struct DashboardOptions {
 // Its threads get no signals, and children do not inherit its sockets.
 class Monitor {
  public:
-  Monitor() = default;
-  Monitor(const Monitor&) = delete;
-  Monitor& operator=(const Monitor&) = delete;
-
   // ---- Only the command's main thread calls these. ----
 
   // Opens the dashboard, and returns its address with the token. Call it at most once.
