@@ -104,11 +104,6 @@ double seconds_of(const auto& work) {
   return std::chrono::duration<double>(std::chrono::steady_clock::now() - begin).count();
 }
 
-double median(std::vector<double> values) {
-  std::ranges::nth_element(values, values.begin() + static_cast<std::ptrdiff_t>(values.size() / 2));
-  return values[values.size() / 2];
-}
-
 // Times encoding, decoding, and a plain copy of what decoding reads. They take turns, in float32,
 // and each result is the median of five runs.
 Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uint32_t>& survivors) {
@@ -148,7 +143,8 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
   }
   const auto per_second = [](std::size_t floats, std::vector<double> took) {
     took.erase(took.begin());  // The first call warms the caches.
-    return static_cast<double>(floats * sizeof(float)) / std::max(1e-9, median(took));
+    std::ranges::sort(took);
+    return static_cast<double>(floats * sizeof(float)) / std::max(1e-9, took[took.size() / 2]);
   };
   return {per_second(held * count, encode), per_second(used.size() * length, decode),
           per_second(used.size() * length, copy)};

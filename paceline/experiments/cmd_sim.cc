@@ -85,14 +85,10 @@ std::string with_spread(const Spread& spread, int digits) {
 }
 
 std::string staleness_text(const PolicyOutcome& policy) {
-  std::string text;
-  for (const double share : {0.5, 0.95, 1.0}) {
-    const Spread spread = spread_of(policy, [&](const Outcome& outcome) {
-      return static_cast<double>(core::quantile(outcome.staleness, share));
-    });
-    text += cat(text.empty() ? "" : " / ", fixed(spread.mean, 0));
-  }
-  return text;
+  const auto mean = [&](double share) {
+    return fixed(spread_of(policy, staleness_quantile(share)).mean, 0);
+  };
+  return cat(mean(0.5), " / ", mean(0.95), " / ", mean(1));
 }
 
 std::string target_text(const PolicyOutcome& policy) {

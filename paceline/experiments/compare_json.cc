@@ -14,7 +14,6 @@ namespace {
 using monitoring::Json;
 using monitoring::list_of;
 using monitoring::or_null;
-using Metric = std::function<std::optional<double>(const Outcome&)>;
 
 // Whole numbers become JSON integers.
 Json number(double value) {
@@ -33,12 +32,6 @@ Json mean_of(const PolicyOutcome& policy, const Metric& metric) {
 Json range_of(const PolicyOutcome& policy, const Metric& metric) {
   const Spread spread = spread_of(policy, metric);
   return spread.count == 0 ? Json(nullptr) : Json::array({number(spread.low), number(spread.high)});
-}
-
-Metric quantile(double share) {
-  return [share](const Outcome& outcome) {
-    return static_cast<double>(core::quantile(outcome.staleness, share));
-  };
 }
 
 template <typename Value>
@@ -131,9 +124,9 @@ Json to_json(const PolicyOutcome& policy) {
     spread[cat(group, "_", name)] = range_of(policy, metric);
   };
   tell("staleness", "mean", mean_staleness);
-  tell("staleness", "p50", quantile(0.5));
-  tell("staleness", "p95", quantile(0.95));
-  tell("staleness", "max", quantile(1));
+  tell("staleness", "p50", staleness_quantile(0.5));
+  tell("staleness", "p95", staleness_quantile(0.95));
+  tell("staleness", "max", staleness_quantile(1));
   tell("bytes", "pushed", &Outcome::pushed_bytes);
   tell("bytes", "pulled", &Outcome::pulled_bytes);
   tell("server_queue", "seconds", &Outcome::server_queue_seconds);
@@ -166,6 +159,12 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
   summary["pushes"] = {{"applied", summary["pushes"]}};
   summary["staleness_histogram"] = policy.outcomes.front().staleness;
   return summary;
+}
+
+Metric staleness_quantile(double share) {
+  return [share](const Outcome& outcome) {
+    return static_cast<double>(core::quantile(outcome.staleness, share));
+  };
 }
 
 Spread spread_of(const PolicyOutcome& policy, const Metric& metric) {

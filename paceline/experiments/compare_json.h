@@ -13,6 +13,9 @@ nlohmann::ordered_json to_json(const PolicyOutcome& policy);
 // Returns the means over the seeds as a run's summary. Its histogram is that of the first seed.
 nlohmann::ordered_json summary_of(const Comparison& comparison, const PolicyOutcome& policy);
 
+using Metric = std::function<std::optional<double>(const Outcome&)>;
+Metric staleness_quantile(double share);
+
 // A Spread summarises one metric over the seeds that have it.
 struct Spread {
   double mean = 0;
@@ -20,8 +23,7 @@ struct Spread {
   double high = 0;
   std::size_t count = 0;  // Seeds that have the metric.
 };
-Spread spread_of(const PolicyOutcome& policy,
-                 const std::function<std::optional<double>(const Outcome&)>& figure);
+Spread spread_of(const PolicyOutcome& policy, const Metric& metric);
 // The unit is samples per second with training, and batches per second without.
 Spread throughput_of(const PolicyOutcome& policy);
 

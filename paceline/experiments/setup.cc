@@ -30,6 +30,14 @@ constexpr double kMaxSeconds = 1e8;
 
 // ---- the cluster ----
 
+Result<ClusterSpec> cluster_of_file(const fs::path& file) {
+  auto text = store::read_file(file);
+  if (!text) return fail(text.error());
+  if (file.extension() != ".jsonl") return parse_cluster(*text, file.string());
+  std::istringstream decisions(std::move(*text));
+  return cluster_of_run(decisions, file.string());
+}
+
 Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
   std::error_code error;
   // Resolve a link such as `latest` to get the run's name.
@@ -39,31 +47,16 @@ Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
     return fail(Code::NotFound, "this folder has no decisions.jsonl",
                 "give the folder of a run that `paceline train` made", path.string());
   }
-  auto text = store::read_file(folder.decisions());
-  if (!text) return fail(text.error());
-  std::istringstream decisions(std::move(*text));
-  auto cluster = cluster_of_run(decisions, folder.decisions().string());
+  auto cluster = cluster_of_file(folder.decisions());
   const auto config = store::read_run_spec(folder.config().string());
   if (!cluster || !config) return cluster;
   cluster->servers = config->cluster.servers;
   const trainers::DataSource* data = trainers::find_data(config->data.name).value_or(nullptr);
   if (data != nullptr && config->model.program.empty()) {
-    const auto tensors = trainers::tensors(config->model.name, data->shape, data->classes);
-    if (tensors) cluster->parameters = float_count(*tensors);
+    const auto count = trainers::parameter_count(config->model.name, data->shape, data->classes);
+    if (count) cluster->parameters = *count;
   }
   return cluster;
-}
-
-Result<ClusterSpec> cluster_of_file(const std::string& name) {
-  std::error_code error;
-  if (fs::is_directory(name, error)) return cluster_of_folder(name);
-  const auto text = store::read_file(name);
-  if (!text) return fail(text.error());
-  if (fs::path(name).extension() == ".jsonl") {
-    std::istringstream decisions(*text);
-    return cluster_of_run(decisions, name);
-  }
-  return parse_cluster(*text, name);
 }
 
 Result<ClusterSpec> named_cluster(const std::string& name) {
@@ -71,6 +64,7 @@ Result<ClusterSpec> named_cluster(const std::string& name) {
     if (profile.name == name) return profile;
   }
   std::error_code error;
+  if (fs::is_directory(name, error)) return cluster_of_folder(name);
   if (fs::exists(name, error)) return cluster_of_file(name);
   const std::vector<std::string> names = cluster_names();
   const std::string meant = nearest(name, names);
