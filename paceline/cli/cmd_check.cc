@@ -3,8 +3,6 @@
 #include <memory>
 #include <optional>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
@@ -23,7 +21,7 @@
 namespace paceline::cli {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using monitoring::Json;
 
 constexpr std::uint64_t kFloatBytes = 4;
 

@@ -5,8 +5,6 @@
 #include <string>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"

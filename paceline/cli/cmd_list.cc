@@ -5,8 +5,6 @@
 #include <string_view>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/coding/registry.h"
@@ -20,7 +18,7 @@
 namespace paceline::cli {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using monitoring::Json;
 using monitoring::Table;
 
 constexpr std::string_view kCatalogFile = "paceline/trainers/catalog/catalog.cc";

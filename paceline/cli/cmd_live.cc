@@ -4,8 +4,6 @@
 #include <string>
 #include <thread>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"

@@ -8,8 +8,6 @@
 #include <utility>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/text.h"
 #include "paceline/coding/encode.h"
 #include "paceline/coding/trial.h"
@@ -23,9 +21,9 @@
 namespace paceline::experiments {
 namespace {
 
-using Json = nlohmann::ordered_json;
 using coding::CodeShape;
 using coding::GradientCode;
+using monitoring::Json;
 
 constexpr std::size_t kSets = 1000;
 constexpr std::size_t kTried = 64;                     // Floats on which errors are measured.

@@ -8,8 +8,6 @@
 #include <utility>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/text.h"
 #include "paceline/experiments/commands.h"
 #include "paceline/experiments/compare_json.h"
@@ -211,7 +209,7 @@ int cmd_sim(const SimArgs& args, const Program& program) {
   const auto comparison = simulate(args, program, decisions);
   if (!comparison) return report_error(comparison.error(), args.json);
   if (args.json) {
-    nlohmann::ordered_json json = to_json(*comparison);
+    Json json = to_json(*comparison);
     json["report"] = monitoring::or_null(args.report);
     json["decisions"] = decisions;
     print_json(json);

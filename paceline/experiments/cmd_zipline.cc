@@ -7,12 +7,11 @@
 #include <string>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/text.h"
 #include "paceline/experiments/barrier_searches.h"
 #include "paceline/experiments/commands.h"
 #include "paceline/launch/console/output.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/table.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/sync/zipline.h"
@@ -20,7 +19,7 @@
 namespace paceline::experiments {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using monitoring::Json;
 using monitoring::Table;
 
 Result<std::string> read(const std::string& file) {

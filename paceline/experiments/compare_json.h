@@ -1,17 +1,15 @@
 #pragma once
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/experiments/compare.h"
 
 namespace paceline::experiments {
 
 // Returns what `paceline sim --json` prints (docs/reference/json.md): the means over the seeds,
 // their spread, and each seed's own metrics.
-nlohmann::ordered_json to_json(const Comparison& comparison);
-nlohmann::ordered_json to_json(const PolicyOutcome& policy);
+monitoring::Json to_json(const Comparison& comparison);
+monitoring::Json to_json(const PolicyOutcome& policy);
 // Returns the means over the seeds as a run's summary. Its histogram is that of the first seed.
-nlohmann::ordered_json summary_of(const Comparison& comparison, const PolicyOutcome& policy);
+monitoring::Json summary_of(const Comparison& comparison, const PolicyOutcome& policy);
 
 using Metric = std::function<std::optional<double>(const Outcome&)>;
 Metric staleness_quantile(double share);

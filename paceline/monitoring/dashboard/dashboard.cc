@@ -12,7 +12,7 @@ std::string live_html() { return kHtml; }
 std::string report_html(const Json& data) {
   // JSON has "<" only inside strings. Without it, no text can end the element or begin a comment.
   std::string escaped;
-  for (const char c : data.dump(-1, ' ', false, Json::error_handler_t::replace)) {
+  for (const char c : json_line(data)) {
     if (c == '<') {
       escaped += "\\u003c";
     } else {

@@ -5,8 +5,6 @@
 #include <filesystem>
 #include <utility>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
@@ -14,7 +12,6 @@
 #include "paceline/core/alerts.h"
 #include "paceline/core/verdict.h"
 #include "paceline/monitoring/report/estimate.h"
-#include "paceline/monitoring/report/json_field.h"
 #include "paceline/monitoring/report/lost_hosts.h"
 #include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/scores.h"

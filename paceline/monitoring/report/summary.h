@@ -7,19 +7,16 @@
 #include <string_view>
 #include <vector>
 
-#include <nlohmann/json.hpp>
-
 #include "paceline/base/exit_code.h"
 #include "paceline/base/result.h"
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/run_stats.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 
 // These functions describe runs and errors as JSON. docs/reference/json.md lists the fields.
 namespace paceline::monitoring {
-
-using Json = nlohmann::ordered_json;
 
 // The summary compares a model's score with these facts about its data.
 struct DataFacts {
