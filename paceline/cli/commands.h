@@ -5,7 +5,6 @@
 #include <string>
 #include <vector>
 
-#include "paceline/cli/app.h"
 #include "paceline/launch/arguments.h"
 #include "paceline/store/run_spec.h"
 

@@ -4,7 +4,7 @@
 #include <optional>
 #include <string>
 
-#include "paceline/cli/commands.h"
+#include "paceline/launch/arguments.h"
 #include "paceline/launch/console/output.h"
 
 // Each command of paceline-experiments is a function in cmd_NAME.cc that turns its options into an

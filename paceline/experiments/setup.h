@@ -7,7 +7,6 @@
 #include "paceline/experiments/commands.h"
 #include "paceline/experiments/compare.h"
 #include "paceline/experiments/training.h"
-#include "paceline/store/run_spec.h"
 
 // This code turns the command line of `sim` into an experiment.
 namespace paceline::experiments {

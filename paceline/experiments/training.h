@@ -6,8 +6,8 @@
 #include <string_view>
 
 #include "paceline/base/result.h"
-#include "paceline/cli/commands.h"
 #include "paceline/experiments/compare.h"
+#include "paceline/launch/arguments.h"
 #include "paceline/store/run_spec.h"
 #include "paceline/trainers/catalog/data.h"
 

@@ -1,6 +1,5 @@
 #include "paceline/sim/lockstep/script.h"
 
-#include <algorithm>
 #include <cmath>
 #include <cstring>
 #include <utility>

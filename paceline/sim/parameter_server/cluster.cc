@@ -7,6 +7,7 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/sim/quadratic.h"
 #include "paceline/sync/registry.h"
 
 namespace paceline::sim {

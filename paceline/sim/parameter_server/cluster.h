@@ -9,7 +9,6 @@
 
 #include "paceline/sim/parameter_server/process.h"
 #include "paceline/sim/parameter_server/step_watch.h"
-#include "paceline/sim/quadratic.h"
 
 namespace paceline::sim {
 
