@@ -4,7 +4,6 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
-#include "paceline/monitoring/report/waiting.h"
 
 namespace paceline::monitoring {
 namespace {
@@ -58,6 +57,19 @@ Outdated silence_since(double since, double age_seconds) {
           .fix = "Check the leader's machine and its network",
           .since = since,
           .age_seconds = age_seconds};
+}
+
+void mark_as_waiting(Json& status) {
+  if (!status.is_object()) return;
+  status["phase"] = "waiting";
+  for (const char* name : {"steps_per_second", "samples_per_second", "sum_of_parts", "speedup",
+                           "seconds_left", "advice"}) {
+    status[name] = nullptr;
+  }
+  change_each_object(status, "workers", [](Json& worker) {
+    for (const char* name : {"steps_per_second", "steps_per_second_alone", "samples_per_second"})
+      worker[name] = nullptr;
+  });
 }
 
 void mark_as_outdated(Json& status, const Outdated& outdated) {

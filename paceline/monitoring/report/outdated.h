@@ -29,6 +29,10 @@ struct Outdated {
 inline constexpr double kMaxStatusSeconds = 10;
 Outdated silence_since(double since, double age_seconds);
 
+// Gives a status the phase `waiting`: the run cannot train until hosts return. It removes all
+// speeds, the ETA and the advice, because they describe the time before the wait.
+void mark_as_waiting(Json& status);
+
 // Keeps the totals of the status, removes what describes the present, and adds an alert.
 void mark_as_outdated(Json& status, const Outdated& outdated);
 inline bool is_outdated(const Json& status) { return number(status, "age_seconds").has_value(); }

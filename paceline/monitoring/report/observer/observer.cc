@@ -11,9 +11,9 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/monitoring/report/estimate.h"
+#include "paceline/monitoring/report/outdated.h"
 #include "paceline/monitoring/report/run_state.h"
 #include "paceline/monitoring/report/summary.h"
-#include "paceline/monitoring/report/waiting.h"
 
 namespace paceline::monitoring {
 namespace {
