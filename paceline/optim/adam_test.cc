@@ -19,14 +19,14 @@ OptimizerConfig by_hand(const char* name, double weight_decay) {
 TEST(Adam, TheFirstTwoSteps) {
   float w[] = {1};
   Adam adam(by_hand("adam", 0), 1, processing::serial_processor());
-  adam.step(w, std::vector{2.0F}, kLr);
+  testing::update(adam, w, std::vector{2.0F}, kLr);
   // m = 1, v = 1; corrected 2 and 4: 2 / (2 + 0.25)
   EXPECT_FLOAT_EQ(w[0], 1 - kLr * 2 / 2.25F);
   const float first = w[0];
-  adam.step(w, std::vector{-1.0F}, kLr);
+  testing::update(adam, w, std::vector{-1.0F}, kLr);
   // m = 0.5 - 0.5 = 0: nothing moves; v = 0.75 + 0.25 = 1
   EXPECT_FLOAT_EQ(w[0], first);
-  adam.step(w, std::vector{1.0F}, kLr);
+  testing::update(adam, w, std::vector{1.0F}, kLr);
   // m = 0.5, v = 0.75 + 0.25 = 1; corrected 0.5 / 0.875 and 1 / 0.578125
   EXPECT_FLOAT_EQ(w[0], first - kLr * (0.5F / 0.875F) / (std::sqrt(1 / 0.578125F) + 0.25F));
 }
@@ -52,7 +52,7 @@ TEST(Adam, LatePartsAgreeWithTheSumOverAllGradients) {
       square_weights += std::pow(config.beta2, age * part.share);
     }
     float w[] = {0};
-    adam.step(w, std::vector{gradients[now]}, 0.25F, part);
+    testing::update(adam, w, std::vector{gradients[now]}, 0.25F, part);
     ASSERT_NEAR(-w[0], 0.5 * sum / weights / std::sqrt(squares / square_weights), 1e-5) << now;
   }
 }
@@ -65,7 +65,8 @@ TEST(AdamW, DecayDoesNotVanishHoweverSmallTheSteps) {
     const std::vector<float> none(w.size());
     Adam adamw({.name = "adamw", .weight_decay = 0.01}, w.size(), processing::serial_processor());
     constexpr int kSteps = 100'000;
-    for (int step = 0; step < kSteps; ++step) adamw.step(w, none, static_cast<float>(lr));
+    for (int step = 0; step < kSteps; ++step)
+      testing::update(adamw, w, none, static_cast<float>(lr));
     const double lost = 1 - std::pow(1 - lr * 0.01, kSteps);
     for (std::size_t i = 0; i < w.size(); ++i) {
       const double left = static_cast<double>(w[i]) / static_cast<double>(before[i]);
@@ -78,7 +79,7 @@ TEST(AdamW, DecayDoesNotVanishHoweverSmallTheSteps) {
 TEST(Adam, TheCorrectionsAreComputedInDouble) {
   float w[] = {0};
   Adam adam({.name = "adam", .beta1 = 0, .beta2 = 0.9999999}, 1, processing::serial_processor());
-  for (int i = 0; i < 3; ++i) adam.step(w, std::vector{1.0F}, kLr);
+  for (int i = 0; i < 3; ++i) testing::update(adam, w, std::vector{1.0F}, kLr);
   EXPECT_NEAR(w[0], -3 * kLr, 1e-5);
 }
 

@@ -60,8 +60,8 @@ TEST(Momentum, AGradientMovesAsFarInTheEndAmongAllUpdates) {
           std::move(*make_optimizer({.momentum = momentum, .nesterov = nesterov}, 1));
       std::vector<float> w{0};
       const auto move = [&](float gradient, const Backdating& facts) {
-        optimizer->step(w, std::vector<float>{gradient}, static_cast<float>(0.01 * facts.rate),
-                        facts);
+        testing::update(*optimizer, w, std::vector<float>{gradient},
+                        static_cast<float>(0.01 * facts.rate), facts);
       };
       const Backdating its = draw(n);
       move(1, its);
@@ -77,7 +77,7 @@ TEST(Momentum, AgreesWithTheSum) {
   for (const bool nesterov : {false, true}) {
     const auto optimizer = std::move(*make_optimizer({.momentum = 0.8, .nesterov = nesterov}, 1));
     std::vector<float> w{0};
-    optimizer->step(w, std::vector<float>{1}, 1, {.behind = 2});
+    testing::update(*optimizer, w, std::vector<float>{1}, 1, {.behind = 2});
     double velocity = 0;
     double moved = 0;
     for (int step = 0; step <= 6; ++step) {  // the gradient comes at step 0; it is seen at step 6
@@ -100,8 +100,8 @@ TEST(Momentum, AnUpdateThatIsBarelyLateIsAUsualOne) {
     for (int i = 0; i < 50; ++i) {
       std::vector<float> gradient(100);
       for (float& g : gradient) g = static_cast<float>(rng.unit() - 0.5);
-      usual->step(a, gradient, 0.1F);
-      given->step(b, gradient, 0.1F, {.behind = 1e-9});
+      testing::update(*usual, a, gradient, 0.1F);
+      testing::update(*given, b, gradient, 0.1F, {.behind = 1e-9});
       for (std::size_t k = 0; k < 100; ++k) ASSERT_NEAR(a[k], b[k], 2e-5);
     }
   }

@@ -3,7 +3,6 @@
 #include <algorithm>
 
 #include "paceline/base/check.h"
-#include "paceline/optim/update.h"
 #include "paceline/processing/residence.h"
 
 namespace paceline::optim {
@@ -11,7 +10,6 @@ namespace paceline::optim {
 Optimizer::Optimizer(const OptimizerConfig& config, std::size_t size,
                      processing::Processor& processor)
     : config_(config),
-      size_(size),
       processor_(processor),
       keys_(state_keys(config)),
       scalars_(find_traits(config.name)->scalars) {
@@ -32,18 +30,6 @@ OptimizerState Optimizer::state() {
 
 void Optimizer::relocate() {
   for (processing::Vector& each : vectors_) processing::relocate(processor_, each);
-}
-
-void Optimizer::step(std::span<float> parameters, std::span<const float> gradient, float lr,
-                     const Backdating& backdating) {
-  PACELINE_CHECK(parameters.size() == size(), "the shard has the optimizer's size");
-  const kernels::Rule rule = begin(lr, backdating);
-  const Mean mean(gradient);
-  std::vector<kernels::UpdateBlock> blocks;
-  mean.cut(0, mean.size(), [&](kernels::Range range) {
-    blocks.push_back({range, &rule, range.first});
-  });
-  run_update(processor_, mean, blocks, parameters);
 }
 
 Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config, std::size_t size,

@@ -33,20 +33,13 @@ class Optimizer {
   Optimizer(const OptimizerConfig& config, std::size_t size, processing::Processor& processor);
   virtual ~Optimizer() = default;
 
-  // Applies one update in place, in one pass over memory. `parameters` and `gradient` are [size]
-  // and must not overlap. A wrong size is a bug, because the caller has checked the network input.
-  void step(std::span<float> parameters, std::span<const float> gradient, float lr,
-            const Backdating& backdating = {});
-
-  // Begins the same update for a caller that runs the kernel itself. The caller then applies the
-  // rule to each element once, in ranges of any order. An update of a table moves only some rows.
+  // Begins one update. The caller then applies the rule to each element once, in ranges of any
+  // order. An update of a table moves only some rows.
   virtual kernels::Rule begin(float lr, const Backdating& backdating) = 0;
 
   // Sets the hyperparameters of the following updates, as a scheduler does. The state stays, so
   // `config` must have passed check_change().
   void set_config(const OptimizerConfig& config) { config_ = config; }
-
-  std::size_t size() const { return size_; }
 
   // Returns the state for a checkpoint. The number and sizes of the views depend only on the config
   // and the size.
@@ -63,7 +56,6 @@ class Optimizer {
 
  private:
   OptimizerConfig config_;
-  std::size_t size_;
   processing::Processor& processor_;
   std::vector<std::string_view> keys_;  // Of the vectors.
   std::vector<processing::Vector> vectors_;

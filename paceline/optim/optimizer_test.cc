@@ -42,7 +42,7 @@ TEST_P(EachTwin, IsTheDumbRuleBitForBit) {
   const auto optimizer = testing::make(GetParam(), kSize);
   for (int step = 0; step < 40; ++step) {
     const auto gradient = gradient_of(step, kSize);
-    optimizer->step(w, gradient, lr_of(step));
+    testing::update(*optimizer, w, gradient, lr_of(step));
     for (std::size_t i = 0; i < kSize; ++i) {
       dumb_w[i] = dumb[i].step(dumb_w[i], gradient[i], lr_of(step));
     }
@@ -59,10 +59,10 @@ TEST_P(EachRule, ShardsOfAnySizeMoveAsTheWholeDoes) {
   for (const auto size : sizes) shards.push_back(testing::make(GetParam(), size));
   for (int step = 0; step < 10; ++step) {
     const auto gradient = gradient_of(step, kSize);
-    optimizer->step(whole, gradient, lr_of(step));
+    testing::update(*optimizer, whole, gradient, lr_of(step));
     std::size_t begin = 0;
     for (std::size_t i = 0; i < shards.size(); ++i) {
-      shards[i]->step(std::span(cut).subspan(begin, sizes[i]),
+      testing::update(*shards[i], std::span(cut).subspan(begin, sizes[i]),
                       std::span(gradient).subspan(begin, sizes[i]), lr_of(step));
       begin += sizes[i];
     }
@@ -78,7 +78,7 @@ TEST_P(EachRule, AnUpdateInPiecesOfAnyOrderIsTheUpdate) {
   const auto in_pieces = testing::make(GetParam(), kSize);
   for (int step = 0; step < 10; ++step) {
     const auto gradient = gradient_of(step, kSize);
-    optimizer->step(whole, gradient, lr_of(step));
+    testing::update(*optimizer, whole, gradient, lr_of(step));
     const kernels::Rule rule = in_pieces->begin(lr_of(step), {});
     for (const auto& [first, size] : {std::pair{300, 700}, {0, 1}, {1, 299}}) {
       const auto begin = static_cast<std::size_t>(first);
@@ -97,11 +97,10 @@ TEST_P(EachRule, TakesSpansAtAnyAddressAndWritesNoFurther) {
     auto straight = std::vector<float>(memory.begin() + static_cast<std::ptrdiff_t>(offset),
                                        memory.begin() + static_cast<std::ptrdiff_t>(offset + size));
     const auto gradient = gradient_of(0, kSize);
-    testing::make(GetParam(), size)
-        ->step(std::span(memory).subspan(offset, size),
-               std::span(gradient).subspan(16 - offset, size), 0.1F);
-    testing::make(GetParam(), size)
-        ->step(straight, std::span(gradient).subspan(16 - offset, size), 0.1F);
+    testing::update(*testing::make(GetParam(), size), std::span(memory).subspan(offset, size),
+                    std::span(gradient).subspan(16 - offset, size), 0.1F);
+    testing::update(*testing::make(GetParam(), size), straight,
+                    std::span(gradient).subspan(16 - offset, size), 0.1F);
     for (std::size_t i = 0; i < kSize; ++i) {
       const bool inside = i >= offset && i < offset + size;
       ASSERT_EQ(memory[i], inside ? straight[i - offset] : before[i]) << i;
@@ -117,9 +116,9 @@ TEST_P(EachRule, ANumberThatIsNoneSpoilsOnlyItself) {
     const auto sound_optimizer = testing::make(GetParam(), kSize);
     for (int step = 0; step < 3; ++step) {
       auto gradient = gradient_of(step, kSize);
-      sound_optimizer->step(sound, gradient, 0.1F);
+      testing::update(*sound_optimizer, sound, gradient, 0.1F);
       if (step == 1) gradient[bad] = std::numeric_limits<float>::quiet_NaN();
-      optimizer->step(w, gradient, 0.1F);
+      testing::update(*optimizer, w, gradient, 0.1F);
     }
     for (std::size_t i = 0; i < kSize; ++i) {
       ASSERT_TRUE(i == bad ? std::isnan(w[i]) : w[i] == sound[i]) << i;
@@ -134,19 +133,19 @@ TEST_P(EachRule, NoGradientAtRestMovesNothingButTheDecay) {
   auto config = GetParam();
   config.weight_decay = 0;
   const auto optimizer = testing::make(config, kSize);
-  for (int step = 0; step < 3; ++step) optimizer->step(w, none, 0.1F);
+  for (int step = 0; step < 3; ++step) testing::update(*optimizer, w, none, 0.1F);
   EXPECT_EQ(w, before);
 
   config.weight_decay = 0.07;
   const auto decayed = testing::make(config, kSize);
-  for (int step = 0; step < 3; ++step) decayed->step(w, none, 0.01F);
+  for (int step = 0; step < 3; ++step) testing::update(*decayed, w, none, 0.01F);
   for (std::size_t i = 0; i < kSize; ++i) EXPECT_LT(std::abs(w[i]), std::abs(before[i])) << i;
 }
 
 TEST_P(EachRule, TheRateOfAStepIsNotKept) {
   auto w = testing::some_floats(Rng(8), kSize);
   const auto before = w;
-  testing::make(GetParam(), kSize)->step(w, gradient_of(0, kSize), 0);
+  testing::update(*testing::make(GetParam(), kSize), w, gradient_of(0, kSize), 0);
   EXPECT_EQ(w, before);
 }
 
@@ -169,7 +168,7 @@ TEST(Optimizer, FourPartsMoveAsFarAsOneBatch) {
     for (int step = 0; step < 200 * parts; ++step) {
       auto gradient = gradient_of(step, kSize);
       for (float& g : gradient) g = 0.1F + g * static_cast<float>(std::sqrt(parts));
-      optimizer->step(w, gradient, static_cast<float>(0.01 * share), {share, share});
+      testing::update(*optimizer, w, gradient, static_cast<float>(0.01 * share), {share, share});
     }
     return std::accumulate(w.begin(), w.end(), 0.0);
   };
@@ -271,16 +270,6 @@ TEST(Optimizer, ATableRefusesWhatWouldMoveEveryRow) {
     EXPECT_EQ(refused_key({.name = name}), "optimizer.name");
   EXPECT_EQ(refused_key({.momentum = 0.9}), "optimizer.momentum");
   EXPECT_EQ(refused_key({.name = "adagrad", .weight_decay = 0.1}), "optimizer.weight_decay");
-}
-
-TEST(OptimizerDeathTest, AWrongSizeIsABug) {
-  std::vector<float> four(4);
-  std::vector<float> five(5);
-  for (const auto& config : {testing::momentum(), testing::adam()}) {
-    const auto optimizer = testing::make(config, 4);
-    EXPECT_DEATH(optimizer->step(five, five, 0.1F), "the optimizer's size");
-    EXPECT_DEATH(optimizer->step(four, five, 0.1F), "a gradient for each");
-  }
 }
 
 }  // namespace optimizer_test

@@ -160,8 +160,9 @@ TEST(ShardOptimizer, APartWithoutAGradientSeesNoUpdate) {
       const std::vector<std::uint32_t> skipped(step % 3 == 2 ? 0 : 1, 1);
       shard.begin(0.1F, 1, {}, std::vector<Hyperparameters>{{1, config, skipped}});
       shard.move(0, w, Mean(mean));
-      busy->step(std::span(expected).first(1), std::span(mean).first(1), 0.1F);
-      if (skipped.empty()) rare->step(std::span(expected).last(1), std::span(mean).last(1), 0.1F);
+      testing::update(*busy, std::span(expected).first(1), std::span(mean).first(1), 0.1F);
+      if (skipped.empty())
+        testing::update(*rare, std::span(expected).last(1), std::span(mean).last(1), 0.1F);
       ASSERT_EQ(w, expected) << testing::name_of(config) << ", step " << step;
     }
   }
@@ -183,6 +184,18 @@ TEST(ShardOptimizer, WithoutPartsAllIsTrained) {
   shard.begin(1, 1);
   shard.move(0, w, Mean(std::vector<float>{1, 2}));
   EXPECT_THAT(w, ElementsAre(-1, -2));
+}
+
+TEST(ShardOptimizerDeathTest, AWrongSizeIsABug) {
+  std::vector<float> three(3);
+  std::vector<float> four(4);
+  std::vector<float> five(5);
+  for (const auto& config : {testing::momentum(), testing::adam()}) {
+    ShardOptimizer shard = make({config}, 4, {});
+    shard.begin(0.1F, 1);
+    EXPECT_DEATH(shard.move(0, five, Mean(five)), "the range lies in the shard");
+    EXPECT_DEATH(shard.move(0, three, Mean(four)), "a gradient for each");
+  }
 }
 
 }  // namespace shard_optimizer_test

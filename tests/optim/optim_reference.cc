@@ -15,7 +15,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/optim/optimizer.h"
+#include "paceline/optim/shard_optimizer.h"
 
 namespace {
 
@@ -48,13 +48,15 @@ int run(std::istream& in, std::ostream& out) {
   if (!read_options(options, config)) return 2;
   auto parameters = read_floats(in, size);
   const auto rates = read_floats(in, steps);
-  const auto optimizer = paceline::optim::make_optimizer(config, size);
+  auto optimizer = paceline::optim::ShardOptimizer::make({&config, 1}, size, {});
   if (!optimizer) {
     std::cerr << to_string(optimizer.error()) << '\n';
     return 2;
   }
   for (const float rate : rates) {
-    (*optimizer)->step(parameters, read_floats(in, size), rate);
+    const auto gradient = read_floats(in, size);
+    optimizer->begin(rate, 1);
+    optimizer->move(0, parameters, paceline::optim::Mean(gradient));
     out.write(reinterpret_cast<const char*>(parameters.data()),
               static_cast<std::streamsize>(size * sizeof(float)));
   }

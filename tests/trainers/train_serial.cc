@@ -14,8 +14,8 @@
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
 #include "paceline/optim/mean.h"
-#include "paceline/optim/optimizer.h"
 #include "paceline/optim/schedule.h"
+#include "paceline/optim/shard_optimizer.h"
 #include "paceline/os/self.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"
@@ -44,7 +44,8 @@ class Trainer {
     for (const Tensor& tensor : source.tensors()) {
       if (tensor.kind == TensorKind::Trained) trained_ += tensor.size();
     }
-    optimizer_ = optim::make_optimizer({.momentum = setting.momentum}, trained_).value();
+    const OptimizerConfig config{.momentum = setting.momentum};
+    optimizer_ = optim::ShardOptimizer::make({&config, 1}, trained_, {}).value();
   }
 
   // Returns the mean loss.
@@ -68,7 +69,8 @@ class Trainer {
     }
     optim::mean_into(mean_, weighted, optim::weight_of(samples, largest));
     const std::span<float> all(parameters_);
-    optimizer_->step(all.first(trained_), std::span(mean_).first(trained_), lr);
+    optimizer_.begin(lr, 1);
+    optimizer_.move(0, all.first(trained_), optim::Mean(std::span(mean_).first(trained_)));
     for (std::size_t i = trained_; i < all.size(); ++i) all[i] -= mean_[i];
     return loss / static_cast<double>(samples);
   }
@@ -80,7 +82,7 @@ class Trainer {
   std::vector<float> parameters_;
   std::vector<float> mean_;
   std::size_t trained_ = 0;
-  std::unique_ptr<optim::Optimizer> optimizer_;
+  optim::ShardOptimizer optimizer_;
 };
 
 Status run(const Setting& setting) {

@@ -21,6 +21,7 @@
 #include "paceline/core/sample_order.h"
 #include "paceline/net/pool.h"
 #include "paceline/optim/mean.h"
+#include "paceline/optim/shard_optimizer.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/parameter_server/decision_json.h"
 #include "paceline/parameter_server/push/model_trainer.h"
@@ -340,7 +341,8 @@ std::string serial_sha256(const RunOptions& options) {
   Fit source;
   std::vector<float> parameters(kParameters);
   source.initial_parameters(parameters);
-  auto optimizer = *optim::make_optimizer({}, kParameters);
+  const OptimizerConfig sgd;
+  auto optimizer = *optim::ShardOptimizer::make({&sgd, 1}, kParameters, {});
   const core::SampleOrder command(1, kSamples);
   for (std::uint64_t position = 0; position < options.samples;) {
     std::vector<std::vector<float>> gradients(options.workers, std::vector<float>(kParameters));
@@ -353,7 +355,8 @@ std::string serial_sha256(const RunOptions& options) {
     }
     std::vector<float> mean(kParameters);
     optim::mean_into(mean, weighted, static_cast<float>(options.workers));
-    optimizer->step(parameters, mean, 0.1F);
+    optimizer.begin(0.1F, 1);
+    optimizer.move(0, parameters, optim::Mean(mean));
   }
   return sha256_hex(std::as_bytes(std::span(parameters)));
 }
