@@ -8,6 +8,12 @@
 
 namespace paceline::optim {
 
+Clipping Clipping::of(double norm, float max_norm, float max_value) {
+  constexpr double kEpsilon = 1e-6;  // As in torch.nn.utils.clip_grad_norm_.
+  const double scale = max_norm > 0 ? static_cast<double>(max_norm) / (norm + kEpsilon) : 1;
+  return {static_cast<float>(std::min(scale, 1.0)), max_value};
+}
+
 Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> configs,
                                             std::size_t size, std::span<const ShardPart> parts,
                                             processing::Processor& processor) {
@@ -86,13 +92,23 @@ void ShardOptimizer::each_part(std::size_t first, std::size_t count, const Visit
 
 void ShardOptimizer::move(std::size_t first, std::span<float> parameters, const Mean& mean,
                           std::span<float> snapshot) {
+  PACELINE_CHECK(mean.size() == parameters.size(), "a gradient for each parameter");
+  PACELINE_CHECK(snapshot.empty() || snapshot.size() == parameters.size(),
+                 "a place for each weight");
   blocks_.clear();
   each_part(first, mean.size(), [&](const Part& part, std::size_t begin, std::size_t end) {
     mean.cut(begin, end, [&](kernels::Range range) {
       blocks_.push_back({range, &part.rule, first + range.first - part.begin});
     });
   });
-  run_update(*processor_, mean, blocks_, parameters, snapshot, clipping_);
+  const kernels::Update update{.mean = mean.kernel(),
+                               .blocks = blocks_.data(),
+                               .weights = parameters.data(),
+                               .snapshot = snapshot.empty() ? nullptr : snapshot.data(),
+                               .streams = processing::should_stream(snapshot.size()),
+                               .gradient_scale = clipping_.gradient_scale,
+                               .max_value = clipping_.max_value};
+  processor_->run(update, mean.launch(blocks_.size()));
 }
 
 double ShardOptimizer::squared_norm(std::size_t first, const Mean& mean) const {

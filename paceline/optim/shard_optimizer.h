@@ -6,8 +6,9 @@
 #include <vector>
 
 #include "paceline/base/tensor.h"
+#include "paceline/kernels/update.h"
+#include "paceline/optim/mean.h"
 #include "paceline/optim/optimizer.h"
-#include "paceline/optim/update.h"
 
 namespace paceline::optim {
 
@@ -17,6 +18,15 @@ struct Hyperparameters {
   OptimizerConfig config;
   std::span<const std::uint32_t> skipped =
       {};  // Ascending indices of its parts without a gradient.
+};
+
+// Clipping affects only the trained parameters of one update.
+struct Clipping {
+  float gradient_scale = 1;
+  float max_value = 0;  // Limit for the magnitude of each number of the gradient, unless it is 0.
+
+  // Scales a gradient of that norm down to `max_norm`, unless that is 0.
+  static Clipping of(double norm, float max_norm, float max_value);
 };
 
 // Updates one shard of a model. The rule for each part depends on its kind:
