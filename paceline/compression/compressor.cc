@@ -3,11 +3,13 @@
 #include <algorithm>
 #include <array>
 #include <charconv>
+#include <cmath>
+#include <cstdint>
 #include <cstring>
 
 #include "paceline/base/text.h"
 #include "paceline/base/vector_clones.h"
-#include "paceline/compression/bits.h"
+#include "paceline/kernels/norms.h"
 
 namespace paceline::compression {
 namespace {
@@ -37,7 +39,7 @@ void compress(std::span<const float> values, std::vector<std::byte>& bytes) {
   for (std::size_t at = 0; at < values.size(); at += kBlock) {
     const std::span<const float> block = values.subspan(at, std::min(kBlock, values.size() - at));
     std::uint32_t used = 0;
-    for (const float value : block) used |= bits_of(value);
+    for (const float value : block) used |= kernels::bits_of(value);
     bytes.push_back(used == 0 ? std::byte{0} : std::byte{1});
     if (used != 0) append(bytes, block.data(), block.size());
   }
@@ -57,12 +59,12 @@ Bytes add_decompressed(Bytes bytes, float factor, std::span<float> sums) {
 }
 
 void subtract(std::span<const float> base, std::span<float> values) {
-  for (std::size_t i = 0; i < values.size(); ++i) values[i] = minus(values[i], base[i]);
+  for (std::size_t i = 0; i < values.size(); ++i) values[i] = kernels::minus(values[i], base[i]);
 }
 
 PACELINE_VECTOR_CLONES
 float max_norm(std::span<const float> values) {
-  const float largest = largest_magnitude(values);
+  const float largest = kernels::largest_magnitude(values.data(), values.size());
   return std::isnan(largest) ? HUGE_VALF : largest;
 }
 

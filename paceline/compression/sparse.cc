@@ -1,14 +1,21 @@
 #include "paceline/compression/sparse.h"
 
+#include <algorithm>
+#include <bit>
+#include <cmath>
 #include <cstring>
 #include <utility>
 #include <vector>
 
 #include "paceline/base/vector_clones.h"
-#include "paceline/compression/bits.h"
+#include "paceline/kernels/norms.h"
 
 namespace paceline::compression::sparse {
 namespace {
+
+using kernels::bits_of;
+using kernels::float_of;
+using kernels::minus;
 
 constexpr std::size_t kStripTiles = 16;  // The choices of a strip stay in the cache.
 constexpr std::size_t kCacheLine = 64;
@@ -53,9 +60,6 @@ inline float only_if(bool condition, float value) {
   return float_of(bits_of(value) & (condition ? ~0U : 0));
 }
 
-// A mask may be infinite, so equal values always give 0.
-inline float difference(float a, float b) { return only_if(bits_of(a) != bits_of(b), a - b); }
-
 // Ties go to even.
 inline float rounded(float value, std::uint32_t dropped_bits) {
   const std::uint32_t bits = bits_of(value);
@@ -68,7 +72,7 @@ PACELINE_VECTOR_CLONES
 void encode(const float* __restrict values, const std::int32_t* __restrict rows,
             std::int32_t levels, float limit, std::byte* __restrict block) {
   const auto top = static_cast<float>(levels);
-  const float largest = std::min(largest_magnitude({values, kLanes}), limit);
+  const float largest = std::min(kernels::largest_magnitude(values, kLanes), limit);
   const float scale = rounded(std::max(largest * (1 / top), kMinScale), 16);
   const auto stored = static_cast<std::uint16_t>(bits_of(scale) >> 16U);
   std::memcpy(block + kLanes, &stored, sizeof stored);
@@ -136,8 +140,8 @@ void add_and_choose(Addend a, Addend b, std::size_t count,
       const float before = round(base[i]);
       const float after = round(base[i] = base[i] + a.to_base * first + b.to_base * second);
       const float own = weights[i] + a.to_weights * first + b.to_weights * second;
-      weights[i] = round(own + difference(after, before));
-      keep_larger(difference(weights[i], after), row, values[i], rows[i]);
+      weights[i] = round(own + minus(after, before));
+      keep_larger(minus(weights[i], after), row, values[i], rows[i]);
     }
   };
   std::size_t at = 0;
