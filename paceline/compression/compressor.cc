@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <array>
-#include <charconv>
 #include <cmath>
 #include <cstdint>
 #include <cstring>
@@ -17,12 +16,6 @@ namespace {
 constexpr std::string_view kNames[] = {"float32", "bf16", "sparse", "int8", "int4", "lowrank"};
 
 using Bytes = std::span<const std::byte>;
-
-template <typename T>
-void append(std::vector<std::byte>& bytes, const T* from, std::size_t count) {
-  const Bytes added = std::as_bytes(std::span(from, count));
-  bytes.insert(bytes.end(), added.begin(), added.end());
-}
 
 // Missing bytes leave their targets as they are.
 template <typename T>
@@ -41,7 +34,8 @@ void compress(std::span<const float> values, std::vector<std::byte>& bytes) {
     std::uint32_t used = 0;
     for (const float value : block) used |= kernels::bits_of(value);
     bytes.push_back(used == 0 ? std::byte{0} : std::byte{1});
-    if (used != 0) append(bytes, block.data(), block.size());
+    const Bytes raw = std::as_bytes(block);
+    if (used != 0) bytes.insert(bytes.end(), raw.begin(), raw.end());
   }
 }
 
@@ -84,16 +78,15 @@ Result<CompressionSpec> parse_compression(std::string_view text) {
   for (const Compression type : {Float32, BFloat16, Int8, Int4}) {
     if (text == to_string(type)) return CompressionSpec{type};
   }
-  CompressionSpec spec{LowRank, CompressionSpec::kDefaultRank};
-  if (text == to_string(LowRank)) return spec;
+  if (text == to_string(LowRank)) return CompressionSpec{LowRank, CompressionSpec::kDefaultRank};
   constexpr std::string_view kPrefix = "lowrank:";
   if (!text.starts_with(kPrefix)) {
     return invalid(cat("the compression '", text, "' is unknown"),
                    "use float32, bf16, int8, int4 or lowrank:R");
   }
-  const char* const end = text.data() + text.size();
-  const auto [stop, error] = std::from_chars(text.data() + kPrefix.size(), end, spec.rank);
-  if (error == std::errc() && stop == end && spec.rank <= CompressionSpec::kMaxRank) return spec;
+  const auto rank = parse_uint(text.substr(kPrefix.size()));
+  if (rank && *rank <= CompressionSpec::kMaxRank)
+    return CompressionSpec{LowRank, static_cast<std::uint32_t>(*rank)};
   return invalid(cat("the compression '", text, "' has an invalid rank"),
                  cat("give an integer from 0 to ", CompressionSpec::kMaxRank, ", as in lowrank:4"));
 }
