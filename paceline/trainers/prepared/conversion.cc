@@ -75,7 +75,8 @@ Result<Manifest> convert(const store::RunSpec& spec, const Partitioning& partiti
     return fail(Code::Corruption, "the data has changed while it was read",
                 "start again when it is complete", path);
   }
-  return manifest;
+  const Status written = store::write_file(manifest_file(folder), to_json_text(*manifest));
+  return written ? manifest : fail(written.error());
 } catch (const std::bad_alloc&) {
   return fail(Code::Refused, "the memory does not suffice to prepare the data",
               "use fewer columns, or smaller images", partitioning.files.front());

@@ -29,8 +29,8 @@ struct Conversion {
   const OnProgress& on_progress;
 };
 
-// Converts the files by the spec's options, and writes the parts into the folder. It writes no
-// manifest. It fails if an input changes meanwhile.
+// Converts the files by the spec's options, and writes the parts into the folder. It writes the
+// manifest last. It fails if an input changes meanwhile.
 Result<Manifest> convert(const store::RunSpec& spec, const Partitioning& partitioning,
                          const std::filesystem::path& folder, const OnProgress& on_progress);
 

@@ -81,11 +81,7 @@ Result<Manifest> partition(const store::RunSpec& spec, const Partitioning& parti
   const auto mark = begin_draft(folder);
   if (!mark) return fail(mark.error());
   remove_parts(folder);
-  auto written = convert(spec, partitioning, folder, on_progress).and_then([&](auto manifest) {
-    return store::write_file(manifest_file(folder), to_json_text(manifest)).map([&] {
-      return manifest;
-    });
-  });
+  auto written = convert(spec, partitioning, folder, on_progress);
   if (!written) remove_parts(folder);
   fs::remove(draft_mark(folder), error);
   if (!written && is_new) fs::remove(folder, error);

@@ -113,10 +113,7 @@ Status convert_into(const store::RunSpec& spec, const fs::path& folder,
   fs::remove_all(draft, error);
   if (!error) fs::create_directory(draft, error);
   if (error) return store::no_folder(draft, error);
-  Status done =
-      convert(spec, {.files = {spec.data.path}}, draft, on_progress).and_then([&](auto manifest) {
-        return store::write_file(manifest_file(draft), to_json_text(manifest));
-      });
+  Status done = convert(spec, {.files = {spec.data.path}}, draft, on_progress).map([](auto&&) {});
   // The input may also have changed while this process waited for the lock.
   if (done && folder_name(spec) != folder.filename().string()) {
     done = fail(Code::Corruption, "the data has changed while it was read",
