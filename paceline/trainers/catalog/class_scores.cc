@@ -12,24 +12,16 @@ double share_of(std::uint64_t part, std::uint64_t whole) {
 
 }  // namespace
 
-double ClassScores::accuracy() const {
-  return share_of(std::reduce(correct_.begin(), correct_.end()),
-                  std::reduce(samples_.begin(), samples_.end()));
-}
-
-std::vector<double> ClassScores::recall() const {
-  std::vector<double> recall;
-  for (std::size_t i = 0; i < samples_.size(); ++i)
-    recall.push_back(share_of(correct_[i], samples_[i]));
-  return recall;
-}
-
-core::EvaluationResult evaluation_of(const Examples& samples, double loss,
-                                     const ClassScores& scores) {
+core::EvaluationResult ClassScores::result(const Examples& samples, double loss) const {
   if (samples.size == 0) return {};
   const double mean = loss / static_cast<double>(samples.size);
   if (samples.is_regression()) return {.loss = mean};
-  return {.accuracy = scores.accuracy(), .loss = mean, .recall = scores.recall()};
+  const double accuracy = share_of(std::reduce(correct_.begin(), correct_.end()),
+                                   std::reduce(samples_.begin(), samples_.end()));
+  core::EvaluationResult scores{.accuracy = accuracy, .loss = mean};
+  for (std::size_t i = 0; i < samples_.size(); ++i)
+    scores.recall.push_back(share_of(correct_[i], samples_[i]));
+  return scores;
 }
 
 }  // namespace paceline::trainers

@@ -19,17 +19,13 @@ class ClassScores {
     if (predicted == actual) ++correct_[actual];
   }
 
-  // Both are NaN where there is no sample.
-  double accuracy() const;
-  std::vector<double> recall() const;  // [classes]
+  // Returns the metrics that these samples have. `loss` is the sum over all of them. A class
+  // without a sample has the recall NaN.
+  core::EvaluationResult result(const Examples& samples, double loss) const;
 
  private:
   std::vector<std::uint64_t> samples_;
   std::vector<std::uint64_t> correct_;
 };
-
-// Returns the metrics that these samples have. `loss` is the sum over all of them.
-core::EvaluationResult evaluation_of(const Examples& samples, double loss,
-                                     const ClassScores& scores);
 
 }  // namespace paceline::trainers

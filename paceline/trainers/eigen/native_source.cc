@@ -201,7 +201,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
       }
       loss += loss_->differentiate(outputs, targets_.data(), 1);
     }
-    return evaluation_of(samples_, loss, scores);
+    return scores.result(samples_, loss);
   }
 
   std::vector<float> predict(std::span<const float> inputs) {

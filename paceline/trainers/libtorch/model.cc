@@ -155,7 +155,7 @@ core::EvaluationResult measure(const CatalogModel& model, const Examples& test) 
                  static_cast<std::size_t>(predicted.const_data_ptr<std::int64_t>()[i]));
     }
   }
-  return evaluation_of(test, loss, scores);
+  return scores.result(test, loss);
 }
 
 // Returns a task that trains or evaluates the model on these samples.
