@@ -61,14 +61,6 @@ std::vector<DenseLayer> dense_layers(std::span<const Layer> layers) {
   return out;
 }
 
-Result<std::vector<Layer>> native_layers(std::string_view model, const Shape& image,
-                                         std::int64_t classes) {
-  auto layers = layers_of(model, image, classes);
-  if (!layers || is_native(model, image, classes)) return layers;
-  return invalid(cat("the model ", model, " has layers that are not dense"),
-                 "use mlp, or train with LibTorch");
-}
-
 template <typename T>
 MatrixView<T> matrix_at(T* data, Index rows, Index columns) {
   return {data, static_cast<std::size_t>(rows), static_cast<std::size_t>(columns)};
@@ -188,7 +180,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   }
 
   Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
-    set_parameters({&parameters, 1});
+    set_parameters(parameters);
     ClassScores scores(static_cast<std::size_t>(samples_.outputs));
     double loss = 0;
     for (std::uint64_t from = 0; from < samples_.size; from += kRows) {
@@ -214,10 +206,8 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   }
 
   // Keeps a copy of the parameters.
-  void set_parameters(std::span<const std::span<const float>> shards) {
-    own_parameters_.clear();
-    for (const auto& shard : shards)
-      own_parameters_.insert(own_parameters_.end(), shard.begin(), shard.end());
+  void set_parameters(std::span<const float> parameters) {
+    own_parameters_.assign(parameters.begin(), parameters.end());
     PACELINE_CHECK(std::ssize(own_parameters_) == size_, "the vector is the model's");
     parameters_ = {own_parameters_};
   }
@@ -337,8 +327,12 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
 
 Result<std::unique_ptr<DenseNetwork>> dense_network(std::string_view model, const Examples& samples,
                                                     std::uint64_t seed) {
-  const auto layers = native_layers(model, samples.shape, samples.outputs);
+  const auto layers = layers_of(model, samples.shape, samples.outputs);
   if (!layers) return fail(layers.error());
+  if (!is_native(*layers)) {
+    return invalid(cat("the model ", model, " has layers that are not dense"),
+                   "use mlp, or train with LibTorch");
+  }
   std::unique_ptr<Loss> loss = std::make_unique<CrossEntropy>();
   if (samples.is_regression()) loss = std::make_unique<SquaredError>();
   return std::make_unique<DenseNetwork>(*layers, samples, std::move(loss), seed);
@@ -368,7 +362,7 @@ Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const 
 
 Predictor make_predictor(std::span<const Layer> layers, std::span<const float> parameters) {
   const auto network = std::make_shared<DenseNetwork>(layers, Examples{}, nullptr, 0);
-  network->set_parameters({&parameters, 1});
+  network->set_parameters(parameters);
   return std::bind_front(&DenseNetwork::predict, network);
 }
 
