@@ -181,16 +181,12 @@ Result<Task> task_on(std::string_view name, const Examples& samples, std::uint64
 Result<std::unique_ptr<core::GradientSource>> torch_source(std::string_view model,
                                                            const Examples& train,
                                                            std::uint64_t seed) {
-  auto task = task_on(model, train, seed);
-  if (!task) return fail(task.error());
-  return make_source(std::move(*task));
+  return task_on(model, train, seed).and_then(make_source);
 }
 
 Result<std::unique_ptr<core::Evaluation>> torch_evaluation(std::string_view model,
                                                            const Examples& test) {
-  auto task = task_on(model, test, 0);
-  if (!task) return fail(task.error());
-  return make_evaluation(std::move(*task));
+  return task_on(model, test, 0).and_then(make_evaluation);
 }
 
 Result<Predictor> torch_predictor(std::span<const Layer> layers,

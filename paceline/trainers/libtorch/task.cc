@@ -83,24 +83,16 @@ bool holds(const at::Tensor& tensor, std::span<const float> values) {
   return std::ranges::equal(have, values);
 }
 
-// Calls visit(piece) for each piece of [begin, begin + size) that lies within one shard.
-template <typename Shards, typename Visit>
-void for_each_piece(const Shards& shards, std::size_t begin, std::size_t size, Visit visit) {
-  for (const auto& shard : shards) {
-    const std::size_t from = std::min(begin, shard.size());
-    const std::size_t count = std::min(size, shard.size() - from);
-    if (count > 0) visit(shard.subspan(from, count));
-    begin -= from;
-    size -= count;
-  }
-}
-
+// Fills `to` with the values of the shards from index `begin` on.
 void copy_out(std::span<const std::span<const float>> shards, std::size_t begin,
               std::span<float> to) {
-  for_each_piece(shards, begin, to.size(), [&](std::span<const float> piece) {
-    processing::copy(runtime::live_processor(), piece, to.first(piece.size()));
-    to = to.subspan(piece.size());
-  });
+  for (const std::span<const float> shard : shards) {
+    const std::size_t from = std::min(begin, shard.size());
+    const std::size_t count = std::min(to.size(), shard.size() - from);
+    processing::copy(runtime::live_processor(), shard.subspan(from, count), to.first(count));
+    begin -= from;
+    to = to.subspan(count);
+  }
 }
 
 std::uint64_t total(const auto& shards) {

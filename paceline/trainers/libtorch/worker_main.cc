@@ -17,11 +17,8 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
     parts.source = std::move(*source);
     return runtime::with_sizes_in_inputs(std::move(parts));
   };
-  const auto make_evaluator =
-      [&make](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
-    auto task = try_make([&] { return make(worker::run_info(config, true)); });
-    if (!task) return fail(task.error());
-    return make_evaluation(std::move(*task));
+  const auto make_evaluator = [&make](const store::RunSpec& config) {
+    return try_make([&] { return make(worker::run_info(config, true)); }).and_then(make_evaluation);
   };
   return runtime::run_worker_program(argc, argv, {make_worker, make_evaluator});
 }
