@@ -2,7 +2,6 @@
 
 #include <array>
 #include <future>
-#include <type_traits>
 #include <typeinfo>
 #include <utility>
 

@@ -1,7 +1,5 @@
 #pragma once
 
-#include <string>
-
 #include "paceline/base/result.h"
 #include "paceline/base/text.h"
 #include "paceline/os/library.h"

@@ -1,7 +1,6 @@
 #pragma once
 
 #include <functional>
-#include <memory>
 
 #include "paceline/runtime/worker/worker_program.h"
 #include "paceline/worker.h"
