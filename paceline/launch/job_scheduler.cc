@@ -7,7 +7,6 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/environment.h"
 #include "paceline/launch/python.h"
-#include "paceline/os/job_control.h"
 #include "paceline/os/process.h"
 
 namespace paceline::launch {

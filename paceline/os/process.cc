@@ -251,6 +251,8 @@ std::vector<ProcessInfo> all_processes() {
     found.push_back(
         {.pid = static_cast<pid_t>(*pid),
          .parent = static_cast<pid_t>(field(4)),
+         .group = static_cast<pid_t>(field(5)),
+         .has_terminal = field(7) != 0,
          .cpu_seconds = static_cast<double>(field(14) + field(15) + field(16) + field(17)) /
                         static_cast<double>(sysconf(_SC_CLK_TCK)),
          .touched_bytes = (field(10) + field(12)) * static_cast<std::uint64_t>(getpagesize())});
@@ -276,6 +278,13 @@ pid_t child_above(pid_t pid) {
     pid = found->parent;
   }
   return 0;
+}
+
+bool may_be_interactive_shell(const std::string& pid) {
+  for (const ProcessInfo& each : all_processes()) {
+    if (cat(each.pid) == pid) return each.has_terminal && each.group != getpgrp();
+  }
+  return true;
 }
 
 void adopt_orphans() { prctl(PR_SET_CHILD_SUBREAPER, 1); }

@@ -83,12 +83,17 @@ std::optional<Ended> reap();
 struct ProcessInfo {
   int pid = 0;
   int parent = 0;
+  int group = 0;
+  bool has_terminal = false;
   double cpu_seconds = 0;           // Including the children that have ended.
   std::uint64_t touched_bytes = 0;  // Memory covered by its page faults.
 };
 std::vector<ProcessInfo> all_processes();  // of this machine
 // Returns the child of this process that is `pid` or an ancestor of `pid`, or 0 if there is none.
 int child_above(int pid);
+// Returns false if the process `pid` is certainly no interactive shell above this process. Such a
+// shell has a terminal, and gives each command a process group of its own.
+bool may_be_interactive_shell(const std::string& pid);
 
 // Makes this process the parent of every orphaned descendant, also of daemons.
 void adopt_orphans();
