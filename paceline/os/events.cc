@@ -26,17 +26,11 @@ int milliseconds_of(Duration timeout) {
 
 }  // namespace
 
-void wait_until_ready(std::span<const int> readers, std::span<const int> writers,
-                      Duration timeout) {
+std::vector<bool> await_data(const std::vector<int>& readers, Duration timeout,
+                             const std::vector<int>& writers) {
   std::vector<pollfd> wanted;
   for (const int fd : readers) wanted.push_back({fd, POLLIN, 0});
   for (const int fd : writers) wanted.push_back({fd, POLLOUT, 0});
-  poll(wanted.data(), wanted.size(), milliseconds_of(timeout));
-}
-
-std::vector<bool> await_data(const std::vector<int>& readers, Duration timeout) {
-  std::vector<pollfd> wanted;
-  for (const int fd : readers) wanted.push_back({fd, POLLIN, 0});
   while (poll(wanted.data(), wanted.size(), milliseconds_of(timeout)) < 0 && errno == EINTR) {
   }
   std::vector<bool> ready;

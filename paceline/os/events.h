@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <functional>
-#include <span>
 #include <string>
 #include <vector>
 
@@ -12,13 +11,10 @@
 // A thread waits for pipes, signals and other threads with these.
 namespace paceline::os {
 
-// Returns when a reader has data or is closed, when a writer has room, or after the timeout. It
-// ignores negative descriptors.
-void wait_until_ready(std::span<const int> readers, std::span<const int> writers, Duration timeout);
-
-// Waits until one of the descriptors has data or is closed, and says which ones. It ignores
-// negative descriptors. After the timeout all are false.
-std::vector<bool> await_data(const std::vector<int>& readers, Duration timeout);
+// Waits until a reader has data or is closed, or a writer has room. It says which ones are ready,
+// the readers first, and ignores negative descriptors. After the timeout all are false.
+std::vector<bool> await_data(const std::vector<int>& readers, Duration timeout,
+                             const std::vector<int>& writers = {});
 bool await_room(int writer, Duration timeout);
 
 // Writes as much as the non-blocking descriptor takes, and removes that from `bytes`. It drops all

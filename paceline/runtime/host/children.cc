@@ -138,7 +138,7 @@ void Children::wait(std::vector<int> readers, Duration timeout) const {
     if (!child.lines.closed()) readers.push_back(child.process.out.get());
     if (!child.unsent.empty()) writers.push_back(child.process.in.get());
   }
-  os::wait_until_ready(readers, writers, news_.empty() ? timeout : Duration{});
+  os::await_data(readers, news_.empty() ? timeout : Duration{}, writers);
 }
 
 std::vector<Children::News> Children::collect() {

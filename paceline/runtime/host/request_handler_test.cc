@@ -59,7 +59,7 @@ class TestHost {
     port_->gateway().set_routes(view.routes());
     thread_ = std::jthread([this](const std::stop_token& stop) {
       while (!stop.stop_requested()) {
-        os::wait_until_ready(std::array{port_->inbox().fd()}, {}, std::chrono::milliseconds(20));
+        os::await_data({port_->inbox().fd()}, std::chrono::milliseconds(20));
         for (Inbox::Mail& mail : port_->inbox().take()) {
           if (auto* question = std::get_if<Question>(&mail)) handler->take(std::move(*question));
         }
