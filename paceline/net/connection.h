@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <array>
-#include <atomic>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
@@ -21,19 +20,13 @@
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 #include "paceline/net/buckets.h"
+#include "paceline/net/transport.h"
 #include "paceline/net/unix_stream.h"
 #include "paceline/protocol/frame.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/protocol/payload_limit.h"
 
 namespace paceline::net {
-
-// Any thread may read these counters.
-struct AtomicCounters {
-  std::atomic<std::uint64_t> unauthenticated{0}, links{0};
-  std::atomic<std::uint64_t> bytes_in{0}, bytes_out{0};
-  std::atomic<std::uint64_t> payload_bytes_in{0}, payload_bytes_out{0};
-};
 
 // The loop's thread owns a connection. A pending completion keeps the connection alive.
 //
@@ -53,7 +46,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
     const protocol::Limits& limits;
     const protocol::ModelSize& model;
     BufferPool& pool;
-    AtomicCounters& counters;
+    Counters& counters;
     Duration handshake_timeout;
     Duration leave_timeout;
   };

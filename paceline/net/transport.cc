@@ -76,7 +76,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   void send_ahead(NodeId to, const Payload& payload, std::size_t offset);
   bool linked(NodeId peer) const;
   void flush(Duration deadline, std::function<void()> done);
-  const AtomicCounters& counters() const { return counters_; }
+  const Counters& counters() const { return counters_; }
 
   void on_authenticated(Connection& connection) override;
   void on_frame(Connection& connection, protocol::Frame frame, Duration arrival) override;
@@ -131,7 +131,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   DialBackoff backoff_{options_.retry_first, options_.retry_last};
   Handlers handlers_;
   protocol::HandshakeIdentity identity_;
-  AtomicCounters counters_;
+  Counters counters_;
   protocol::ModelSize model_;
   Connection::Setup setup_;
   asio::steady_timer sweep_;
@@ -538,10 +538,6 @@ bool Transport::linked(NodeId peer) const { return impl_->linked(peer); }
 void Transport::flush(Duration deadline, std::function<void()> done) {
   impl_->flush(deadline, std::move(done));
 }
-Counters Transport::counters() const {
-  const AtomicCounters& c = impl_->counters();
-  return {c.unauthenticated,  c.links, c.bytes_in, c.bytes_out, c.payload_bytes_in,
-          c.payload_bytes_out};
-}
+const Counters& Transport::counters() const { return impl_->counters(); }
 
 }  // namespace paceline::net

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
@@ -59,14 +60,15 @@ struct Handlers {
   std::function<void(LogLevel level, const std::string& text)> on_log;
 };
 
-// The counters start when the transport is made.
+// The counters start when the transport is made. Any thread may read them.
 struct Counters {
-  std::uint64_t unauthenticated = 0;  // Incoming connections that did not prove the secret.
-  std::uint64_t links = 0;            // Authenticated connections.
-  std::uint64_t bytes_in = 0;
-  std::uint64_t bytes_out = 0;
-  std::uint64_t payload_bytes_in = 0;
-  std::uint64_t payload_bytes_out = 0;
+  std::atomic<std::uint64_t> unauthenticated =
+      0;                                 // Incoming connections that did not prove the secret.
+  std::atomic<std::uint64_t> links = 0;  // Authenticated connections.
+  std::atomic<std::uint64_t> bytes_in = 0;
+  std::atomic<std::uint64_t> bytes_out = 0;
+  std::atomic<std::uint64_t> payload_bytes_in = 0;
+  std::atomic<std::uint64_t> payload_bytes_out = 0;
 };
 
 // The transport keeps authenticated links to the other processes of the run. README.md has the
@@ -106,7 +108,7 @@ class Transport {
   void flush(Duration deadline, std::function<void()> done);
 
   // Any thread may call this.
-  Counters counters() const;
+  const Counters& counters() const;
 
  private:
   class Impl;

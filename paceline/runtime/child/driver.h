@@ -71,7 +71,7 @@ class Driver {
   // Any thread may call this.
   bool computing() const { return compute_ && !compute_->idle(); }
   const Payload& initial_parameters() const { return initial_; }  // Those of the trainer.
-  net::Counters counters() const { return transport_.counters(); }
+  const net::Counters& counters() const { return transport_.counters(); }
 
  private:
   net::Handlers handlers();

@@ -265,9 +265,9 @@ Result<int> drive_coordinator(RunProcess& process, Arguments&&... arguments) {
   if (saver.has_made_room()) recorder.emptied_decisions();
   saved.left_out = recorder.left_out();
   process.send(std::move(saved));
-  const net::Counters counters = process.driver().counters();
-  process.log(core::Level::Info, cat("connections: ", counters.links, " links, ",
-                                     counters.unauthenticated, " unauthenticated peers"));
+  const net::Counters& counters = process.driver().counters();
+  process.log(core::Level::Info, cat("connections: ", counters.links.load(), " links, ",
+                                     counters.unauthenticated.load(), " unauthenticated peers"));
   return process.end(judge_training(process, stop, coordinator.stats()));
 }
 

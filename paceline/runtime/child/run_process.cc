@@ -272,7 +272,7 @@ core::Stop RunProcess::drive(Driver::StepFunction step) {
       stop = driver_->run([&](Time now, const core::Input& input) {
         tell_agent(input);
         if (self_.role != Role::Worker) return step(now, input);
-        return telemetry.step(now, input, watched, [this] { return driver_->counters(); });
+        return telemetry.step(now, input, watched, driver_->counters());
       });
     } catch (const std::bad_alloc&) {
       stop = {ExitCode::Refused,

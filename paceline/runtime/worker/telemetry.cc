@@ -58,7 +58,7 @@ void TelemetrySender::attach(std::function<void(core::Input)> post) {
 core::Outputs TelemetrySender::step(
     Time now, const core::Input& input,
     const std::function<core::Outputs(Time, const core::Input&)>& role,
-    const std::function<net::Counters()>& counters) {
+    const net::Counters& counters) {
   const auto* received = std::get_if<core::Received>(&input);
   const bool is_request =
       received != nullptr && std::holds_alternative<protocol::Telemetry>(received->message);
@@ -78,7 +78,7 @@ core::Outputs TelemetrySender::step(
   const auto goodbye = std::ranges::find_if(outputs, is_goodbye);
   if (now < due_ && !is_request && goodbye == outputs.end()) return outputs;
   due_ = now + kInterval;
-  core::Outputs added = take(counters());
+  core::Outputs added = take(counters);
   outputs.insert(goodbye, std::move_iterator(added.begin()), std::move_iterator(added.end()));
   return outputs;
 }
@@ -97,8 +97,8 @@ core::Outputs TelemetrySender::take(const net::Counters& counters) {
     telemetry.memory_total_bytes = use.total_bytes;
   }
   // Payloads in shared memory pass no socket.
-  telemetry.sent_bytes = std::max(counters.bytes_out, counters.payload_bytes_out);
-  telemetry.received_bytes = std::max(counters.bytes_in, counters.payload_bytes_in);
+  telemetry.sent_bytes = std::max(counters.bytes_out.load(), counters.payload_bytes_out.load());
+  telemetry.received_bytes = std::max(counters.bytes_in.load(), counters.payload_bytes_in.load());
   core::Outputs outputs;
   for (auto next = metrics.begin(); outputs.empty() || next != metrics.end();) {
     const auto first = next;

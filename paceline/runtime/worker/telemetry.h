@@ -34,7 +34,7 @@ class TelemetrySender {
   // Gives the input to the role, and returns the role's outputs with any Telemetry that is due.
   core::Outputs step(Time now, const core::Input& input,
                      const std::function<core::Outputs(Time, const core::Input&)>& role,
-                     const std::function<net::Counters()>& counters) PACELINE_EXCLUDES(mutex_);
+                     const net::Counters& counters) PACELINE_EXCLUDES(mutex_);
 
  private:
   core::Outputs take(const net::Counters& counters) PACELINE_EXCLUDES(mutex_);

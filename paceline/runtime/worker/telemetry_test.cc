@@ -17,7 +17,7 @@ class TelemetrySenderTest : public testing::Test {
     const auto role = [&](Time, const core::Input&) {
       return core::Outputs{core::Send{kCoordinator, message, nullptr}};
     };
-    const auto counters = [] { return net::Counters{.bytes_in = 7, .payload_bytes_out = 9}; };
+    const net::Counters counters{.bytes_in = 7, .payload_bytes_out = 9};
     std::string names;
     for (const core::Output& output : sender_.step(from_seconds(seconds), input, role, counters)) {
       const protocol::Message& sent = std::get<core::Send>(output).message;
