@@ -561,21 +561,15 @@ HostResult Host::result() {
   if (exit_->revokes_final) files_.revoke_final();
   HostFiles::Found found = files_.look_for_the_model(exit_->why_no_model);
   const cluster::ClusterMap& map = *view_.map;
-  HostResult result{.stats = status_.stats() ? *status_.stats() : core::RunStats{},
-                    .exit_code = exit_->exit_code,
-                    .setup_seconds = status_.setup_seconds(),
-                    .error = exit_->error,
-                    .saved = std::move(found.saved),
-                    .folder = {folder.path},
-                    .servers = map.engine == core::Engine::ParameterServer
-                                   ? static_cast<std::uint32_t>(map.shards.size())
-                                   : 0,
-                    .status = status_.frame().status,
-                    .has_led = has_led,
-                    .has_finished = exit_->has_finished,
-                    .is_script_cut_short = exit_->is_script_cut_short,
-                    .remote_model = exit_->remote_model,
-                    .is_cut_off = exit_->is_cut_off};
+  HostResult result{*exit_};
+  result.has_led = has_led;
+  if (status_.stats()) result.stats = *status_.stats();
+  result.setup_seconds = status_.setup_seconds();
+  result.saved = std::move(found.saved);
+  result.folder = {folder.path};
+  if (map.engine == core::Engine::ParameterServer)
+    result.servers = static_cast<std::uint32_t>(map.shards.size());
+  result.status = status_.frame().status;
   if (const auto why = result.error ? refusals_.take_reason_of(result.error->what) : std::nullopt) {
     result.is_refused = true;
     result.error = {result.error->code, *why};
@@ -605,11 +599,11 @@ HostResult Host::result() {
 }
 
 HostResult never_begun(const HostOptions& options, Error error) {
-  return {.exit_code = exit_code_of(error),
-          .error = std::move(error),
-          .saved = {.problem = "training had not begun"},
-          .folder = options.folder,
-          .has_led = !options.admission};
+  HostResult result{
+      {.exit_code = exit_code_of(error), .error = std::move(error), .has_led = !options.admission}};
+  result.saved.problem = "training had not begun";
+  result.folder = options.folder;
+  return result;
 }
 
 }  // namespace

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "paceline/base/result.h"
+#include "paceline/cluster/io.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/monitoring/report/frame.h"
 #include "paceline/runtime/client/control.h"
@@ -64,21 +65,15 @@ struct HostOptions {
   Time now() const { return std::chrono::steady_clock::now() - began; }
 };
 
-struct HostResult {
-  core::RunStats stats;  // On a follower, the newest ones that it has fetched.
-  ExitCode exit_code = ExitCode::Ok;
-  std::optional<double> setup_seconds;  // Empty if training never began.
-  std::optional<Error> error;           // Why the run, or this host, has failed.
-  store::SavedFiles saved;              // The model on this host, or why there is none.
-  store::RunFolder folder;              // Present place of the run's folder.
-  std::uint32_t servers = 0;            // Number of servers at the end.
-  monitoring::Json status = {};         // Status of the last frame.
-  // This host led at the end, or is the first one and has not left. It writes the summary.
-  bool has_led = false;
-  bool has_finished = false;               // See cluster::Exit.
-  bool is_script_cut_short = false;        // The same.
-  std::string remote_model = {};           // The same.
-  bool is_cut_off = false;                 // The same.
+// The agent's Exit, with what only the driver knows. `has_led` also holds on the first host, unless
+// it has left. Such a host writes the summary.
+struct HostResult : cluster::Exit {
+  core::RunStats stats;                    // On a follower, the newest ones that it has fetched.
+  std::optional<double> setup_seconds;     // Empty if training never began.
+  store::SavedFiles saved;                 // The model on this host, or why there is none.
+  store::RunFolder folder;                 // Present place of the run's folder.
+  std::uint32_t servers = 0;               // Number of servers at the end.
+  monitoring::Json status = {};            // Status of the last frame.
   bool is_refused = false;                 // `error` is a refusal of the script.
   std::vector<std::string> refusals = {};  // Unseen lines about refused and failed scripts.
   std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
