@@ -45,13 +45,6 @@ cluster::Signalled input_of(os::StopSignal signal) {
   return {ExitCode::Terminated, "the terminal is gone (SIGHUP)"};
 }
 
-// The spec of a host that joins names no path of the first host, so it has no run.resume.
-bool run_is_resumed(const HostOptions& host) {
-  if (!host.admission) return !host.config.run.resume.empty();
-  const auto run = store::parse_run_spec(host.admission->config, "the run's configuration");
-  return run && !run->run.resume.empty();
-}
-
 cluster::Options options_of_agent(const HostOptions& host, const net::Identity& identity) {
   cluster::Options options = store::agent_options(host.config);
   options.is_scheduled = host.is_scheduled;
@@ -162,7 +155,7 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
                 membership_.size,
                 cat(port().sockets(), "/status.json"),
                 membership_.owner.has_value(),
-                run_is_resumed(options),
+                membership_.is_resumed,
                 options.resumes_on_restart,
                 advertised_host(membership_.admission.map, membership_.admission.self),
                 membership_.is_open},

@@ -65,7 +65,7 @@ Result<Membership> found_run(const HostOptions& options) {
                       .port = std::move(*port)};
   if (const Status drawn = os::draw_random(admission.secret); !drawn) return fail(drawn.error());
   return Membership{std::move(admission), *owner, options.config.cluster.workers,
-                    !run.listen.empty()};
+                    !run.listen.empty(), !options.config.run.resume.empty()};
 }
 
 }  // namespace
@@ -76,7 +76,9 @@ Result<Membership> membership_of(const HostOptions& options) {
   if (!options.admission) return found_run(options);
   const auto first = store::parse_run_spec(options.admission->config, "the run's configuration");
   if (!first) return fail(first.error());
-  return Membership{.admission = *options.admission, .size = first->cluster.workers};
+  return Membership{.admission = *options.admission,
+                    .size = first->cluster.workers,
+                    .is_resumed = !first->run.resume.empty()};
 }
 
 }  // namespace paceline::runtime

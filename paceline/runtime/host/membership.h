@@ -12,6 +12,8 @@ struct Membership {
   std::optional<net::Identity> owner = {};
   std::uint32_t size = 0;  // Number of workers with which the run began.
   bool is_open = true;     // The run has other hosts, or may get some.
+  // The spec of a host that joins names no path of the first host, so it has no run.resume.
+  bool is_resumed = false;
 };
 // Also raises the limit of open files.
 Result<Membership> membership_of(const HostOptions& options);
