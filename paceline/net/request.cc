@@ -105,15 +105,12 @@ Result<std::string> request(const std::string& address, const Credentials& crede
   if (question.size() > max_body_bytes(PacketKind::Request)) {
     return invalid(cat("a request of ", question.size(), " bytes is too large"));
   }
-  if (credentials.identity) {
-    const Call call{address, {.key = credentials.peer_key, .token = {}}, question};
-    return run_call<std::string>(call, &*credentials.identity, timeout, stop, converse);
-  }
-  if (!credentials.peer_key.empty()) {
+  const Identity* const identity = credentials.identity ? &*credentials.identity : nullptr;
+  if (identity == nullptr && !credentials.peer_key.empty()) {
     return invalid("a gateway proves its key only to a client with a key");
   }
-  return run_call<std::string>({address, {.key = {}, .token = credentials.token}, question},
-                               nullptr, timeout, stop, converse);
+  const Proof wanted{.key = credentials.peer_key, .token = identity ? "" : credentials.token};
+  return run_call<std::string>({address, wanted, question}, identity, timeout, stop, converse);
 }
 
 Result<AnswerTiming> time_request(const JoinToken& run, const std::string& question,
