@@ -56,14 +56,6 @@ std::vector<Difference> unchecked_of(const LockstepStats& lockstep) {
   return all;
 }
 
-// A script reports by itself that it has trained a part without a passed audit.
-std::vector<Difference> unchecked_on_servers(const RunStats& stats) {
-  std::vector<Difference> all;
-  if (!stats.model.optimizer_problem.empty())
-    all.push_back({"optimizer_state", stats.model.optimizer_problem});
-  return all;
-}
-
 nlohmann::json reasons_json(const std::vector<Difference>& reasons) {
   nlohmann::json texts = nlohmann::json::object();
   for (const Difference& reason : reasons) texts[reason.kind] = reason.text;
@@ -99,9 +91,11 @@ Assessment assess(const RunStats& stats) {
   Assessment found{.differences = differences_of(stats)};
   if (stats.lockstep) {
     found.unchecked = unchecked_of(*stats.lockstep);
-  } else if (std::ranges::all_of(found.differences, is_statistical)) {
-    found.unchecked = unchecked_on_servers(stats);
+  } else if (!stats.model.optimizer_problem.empty() &&
+             std::ranges::all_of(found.differences, is_statistical)) {
+    found.unchecked.push_back({"optimizer_state", stats.model.optimizer_problem});
   }
+  // A script reports by itself that it has trained a part without a passed audit.
   for (const Difference& reason : stats.pushes.unchecked) add_reason(found.unchecked, reason);
   add_edits(stats, kUncheckedEdit, found.unchecked);
   if (stats.samples.applied <= stats.samples.before) {
