@@ -1,6 +1,5 @@
 #include "paceline/core/alerts.h"
 
-#include <algorithm>
 #include <utility>
 #include <vector>
 

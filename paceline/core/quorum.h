@@ -8,7 +8,6 @@
 #include "paceline/core/machines.h"
 #include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
-#include "paceline/core/run_stats.h"
 
 // Machines need different times to start their scripts. If training began with the first ready
 // worker, a short run could end before the others arrive. If it waited for all, one broken machine

@@ -7,7 +7,6 @@
 #include <span>
 #include <utility>
 
-#include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
 #include "paceline/net/handover.h"
 #include "paceline/net/stream.h"

@@ -6,7 +6,6 @@
 
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
-#include "paceline/runtime/job.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
 

@@ -10,7 +10,6 @@
 
 #include "paceline/base/mutex.h"
 #include "paceline/runtime/client/frame_log.h"
-#include "paceline/runtime/client/requests.h"
 #include "paceline/runtime/host/view.h"
 
 namespace paceline::runtime {

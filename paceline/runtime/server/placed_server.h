@@ -2,7 +2,6 @@
 
 #include <future>
 #include <memory>
-#include <optional>
 #include <string>
 
 #include "paceline/cuda/gpu.h"
