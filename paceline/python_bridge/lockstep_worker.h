@@ -9,6 +9,7 @@
 #include <string>
 #include <thread>
 #include <utility>
+#include <vector>
 
 #include "paceline/base/mutex.h"
 #include "paceline/base/text.h"
@@ -126,12 +127,12 @@ class LockstepWorker {
     use_exchange([&](auto& step) { step.offer(weight, norm); });
   }
 
-  void end_step(std::span<const float> sample) PACELINE_EXCLUDES(mutex_) {
+  void end_step(const std::vector<float>& sample) PACELINE_EXCLUDES(mutex_) {
     use_exchange([](auto& step) { step.end_work(); });
     await_floor(false);
     const MutexLock lock(mutex_);
     ready_from_ = kNothingReady;
-    use_locked([&](Worker& worker) { worker.loop().end_step({sample.begin(), sample.end()}); });
+    use_locked([&](Worker& worker) { worker.loop().end_step(sample); });
   }
 
   // Sends a Sketch or a Calibrated. No task sleeps for the floor, but its time must predict
@@ -164,6 +165,8 @@ class LockstepWorker {
   // The agent stops the run when it hears this from the main worker. So the worker must know of
   // the end before the agent does.
   Action finish(bool is_valid, bool has_failed) PACELINE_EXCLUDES(mutex_) {
+    // Nobody keeps this script waiting.
+    const runtime::Watchdog::Scope alive(runtime::Watchdog::Kind::Computing);
     const auto ask = [&](Worker& worker) { return worker.loop().finish(is_valid); };
     Action action = Action::Over;
     if (std::exchange(has_finished_, true)) {

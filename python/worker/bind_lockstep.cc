@@ -1,10 +1,7 @@
 // The parts of lockstep::Worker in paceline/lockstep/worker explain these methods.
 
-#include <algorithm>
-
 #include "paceline/monitoring/report/summary.h"
 #include "paceline/os/spill.h"
-#include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/lockstep_worker.h"
 #include "python/worker/module.h"
 #include "python/worker/records.h"
@@ -167,20 +164,18 @@ void bind_loop(LockstepClass& type) {
           "next",
           [](LockstepWorker& self, std::uint64_t epoch, std::uint64_t until,
              std::uint64_t sync_step) {
-            const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
             const auto ask = [&](Worker& worker) {
               return worker.loop().next(epoch, until, sync_step);
             };
             return self.go_on(self.await(Action::Over, ask));
           },
-          "epoch"_a, "until"_a, "sync_step"_a, kNoGil)
+          "epoch"_a, "until"_a, "sync_step"_a, kWaits)
       .def(
           "flush",
           [](LockstepWorker& self) {
-            const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
             return self.await(Action::Over, [](Worker& worker) { return worker.loop().flush(); });
           },
-          kNoGil)
+          kWaits)
       .def(
           "linger",
           [](LockstepWorker& self, bool is_valid) {
@@ -190,13 +185,7 @@ void bind_loop(LockstepClass& type) {
                               [&](Worker& worker) { return worker.loop().linger(is_valid); });
           },
           "is_valid"_a, kNoGil)
-      .def(
-          "finish",
-          [](LockstepWorker& self, bool is_valid, bool has_failed) {
-            const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps it waiting.
-            return self.finish(is_valid, has_failed);
-          },
-          "is_valid"_a, "has_failed"_a, kNoGil)
+      .def("finish", &LockstepWorker::finish, "is_valid"_a, "has_failed"_a, kNoGil)
       .def(
           "position",
           [](LockstepWorker& self) {
@@ -218,7 +207,6 @@ std::span<float> vector_of(LockstepWorker& self) {
 }
 
 std::pair<Outcome, double> await_mean(LockstepWorker& self, double seconds) {
-  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   double weight = 0;
   const auto ask = [&](Worker& worker) {
     const Outcome outcome = worker.loop().await_mean();
@@ -233,7 +221,6 @@ std::pair<Outcome, double> await_mean(LockstepWorker& self, double seconds) {
 
 std::pair<bool, std::size_t> await_arrival(LockstepWorker& self, std::size_t known,
                                            double seconds) {
-  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   std::size_t offset = known;
   const auto ask = [&](Worker& worker) {
     auto* const step = worker.rounds().gradient_step();
@@ -288,13 +275,7 @@ void bind_step(LockstepClass& type) {
             self.use_exchange([&](auto& step) { step.set_flags(flags); });
           },
           "flags"_a, kNoGil)
-      .def(
-          "ready",
-          [](LockstepWorker& self, std::size_t offset, double weight) {
-            const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-            self.ready(offset, weight);
-          },
-          "offset"_a, "weight"_a, kNoGil)
+      .def("ready", &LockstepWorker::ready, "offset"_a, "weight"_a, kWaits)
       .def(
           "has_outcome",
           [](LockstepWorker& self) {
@@ -303,9 +284,9 @@ void bind_step(LockstepClass& type) {
             return has_outcome;
           },
           kNoGil, "Any thread may call this.")
-      .def("await_mean", &await_mean, "seconds"_a, kNoGil,
+      .def("await_mean", &await_mean, "seconds"_a, kWaits,
            "Also returns the sum of the weights, with `Outcome.MEAN`.")
-      .def("await_arrival", &await_arrival, "known"_a, "seconds"_a, kNoGil,
+      .def("await_arrival", &await_arrival, "known"_a, "seconds"_a, kWaits,
            "Waits until the means begin at another offset than `known`. Returns whether the "
            "exchange has an outcome, and that offset.")
       .def("read_mean", &read_mean, "tensors"_a, "factor"_a, kNoGil,
@@ -346,13 +327,7 @@ void bind_step(LockstepClass& type) {
                 [&](Worker& worker) { worker.rounds().count_overhead(from_seconds(seconds)); });
           },
           "seconds"_a, kNoGil)
-      .def(
-          "end_step",
-          [](LockstepWorker& self, const std::vector<float>& sample) {
-            const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-            self.end_step(sample);
-          },
-          "sample"_a, kNoGil)
+      .def("end_step", &LockstepWorker::end_step, "sample"_a, kWaits)
       .def("abort_step", &LockstepWorker::abort_step, kNoGil);
 }
 
@@ -468,13 +443,7 @@ void bind_collectives(LockstepClass& type) {
             return has_begun;
           },
           kNoGil)
-      .def(
-          "offer",
-          [](LockstepWorker& self, double weight, double norm) {
-            const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-            self.offer(weight, norm);
-          },
-          "weight"_a, "norm"_a, kNoGil)
+      .def("offer", &LockstepWorker::offer, "weight"_a, "norm"_a, kWaits)
       .def(
           "gathered",
           [](LockstepWorker& self) { self.use_exchange([](auto& step) { step.gathered(); }); },

@@ -1,7 +1,6 @@
 // paceline/python_bridge/exchange.h and policy_worker.h explain these methods.
 
 #include "paceline/python_bridge/policy_worker.h"
-#include "paceline/runtime/worker/watchdog.h"
 #include "paceline/sync/registry.h"
 #include "python/worker/module.h"
 #include "python/worker/tensor_list.h"
@@ -167,12 +166,11 @@ void bind_reports(PolicyClass& type) {
       .def(
           "await_rates",
           [](PolicyWorker& self, std::uint64_t step) {
-            const runtime::Watchdog::Scope waiting(runtime::Watchdog::Kind::Waiting);
             protocol::LearningRates heard;
             const Answer answer = self.exchange().await_rates(step, heard);
             return std::tuple(answer, heard.step, heard.rates);
           },
-          "step"_a, kNoGil, "Also returns the step of the main script's last rates, and the rates.")
+          "step"_a, kWaits, "Also returns the step of the main script's last rates, and the rates.")
       .def(
           "share_result",
           [](PolicyWorker& self, std::uint64_t step, std::optional<std::uint64_t> best_step,
@@ -205,11 +203,8 @@ void bind_reports(PolicyClass& type) {
           "Returns the state that the script must load before its first batch, if any.")
       .def(
           "await_first_state",
-          [](PolicyWorker& self) {
-            const runtime::Watchdog::Scope waiting(runtime::Watchdog::Kind::Waiting);
-            return self.exchange().await_first_state();
-          },
-          kNoGil, "Returns `RETURN` once `first_state` has the run's answer.")
+          [](PolicyWorker& self) { return self.exchange().await_first_state(); }, kWaits,
+          "Returns `RETURN` once `first_state` has the run's answer.")
       .def(
           "share_variables",
           [](PolicyWorker& self, const StateBuffer& variables) {

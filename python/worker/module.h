@@ -19,6 +19,7 @@
 #include <nanobind/stl/vector.h>
 
 #include "paceline/base/bytes.h"
+#include "paceline/runtime/worker/watchdog.h"
 #include "python/errors.h"
 
 namespace paceline::python {
@@ -65,6 +66,13 @@ class ReleasedGil {
   PyThreadState* state_ = PyEval_SaveThread();
 };
 inline const nb::call_guard<ReleasedGil> kNoGil;
+
+// Also tells the watchdog that the script waits for the run. That may block, so the GIL goes first.
+struct WaitForRun {
+  ReleasedGil released;
+  runtime::Watchdog::Scope waiting{runtime::Watchdog::Kind::Waiting};
+};
+inline const nb::call_guard<WaitForRun> kWaits;
 
 // Views of contiguous memory on the host. Python passes a tensor as `to_dlpack(tensor)`, which is
 // faster than the tensor itself and never makes a copy.
