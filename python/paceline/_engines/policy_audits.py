@@ -53,7 +53,7 @@ class PolicyAudits:
         self._has_uneven_labels = self._has_inner_loop = self._is_large = False
         self._changed_buffers: Sequence[str] = ()
         self._step = 0  # Step before which the last audit began.
-        self._is_open = False
+        self.is_open = False
         self._audit: SoloAudit | None = None
         if policy_start.audits(settings, enrollment):
             self._audit = _solo_audit(settings, enrollment, scales_loss)
@@ -63,13 +63,9 @@ class PolicyAudits:
     def rule(self) -> PartRule:
         return PartRule(audit_result=max(self._result, self._worker.audit_result()))
 
-    @property
-    def is_open(self) -> bool:
-        return self._is_open
-
     def open_passes(self) -> Audit | None:
         """Returns the passes that the script must make now, if there are any."""
-        if not (self._audit and self._is_open):
+        if not (self._audit and self.is_open):
             return None
         if passes := self._audit.advance():
             return passes
@@ -92,9 +88,9 @@ class PolicyAudits:
             self._passes += 1
 
     def count_dry_run(self) -> bool:
-        if self._is_open:
+        if self.is_open:
             self._passes += 1
-        return self._is_open
+        return self.is_open
 
     def before_part(self, step: int, epoch_end: int) -> None:
         """The worker has got a part of this step. An audit may begin."""
@@ -156,10 +152,10 @@ class PolicyAudits:
     def _begin(self, step: int) -> None:
         assert self._audit
         self._audit.begin(step, AuditResult(self.rule.audit_result))
-        self._is_open, self._is_planned, self._passes, self._step = True, False, 0, step
+        self.is_open, self._is_planned, self._passes, self._step = True, False, 0, step
 
     def _end(self, decision: AuditDecision) -> None:
-        self._is_open = False
+        self.is_open = False
         self._audits += 1
         self._findings += decision.findings
         self._result = max(self._result, decision.result)
