@@ -651,14 +651,14 @@ def test_the_scripts_state_includes_a_step_that_the_servers_have_applied(monkeyp
 
 def test_a_copy_of_the_optimizer_has_the_state_of_the_servers(monkeypatch):
     def send_state(vectors, scalars):
-        vectors.fill_(3), scalars.fill_(1)
-        return True
+        torch.from_dlpack(vectors).fill_(3), torch.from_dlpack(scalars).fill_(1)
+        return Answer.RETURN
 
     model = torch.nn.Linear(1, 1).double()
     optimizer = torch.optim.AdamW(model.parameters())
-    session, _ = connect(monkeypatch, [0, 1], model, optimizer)
+    session, servers = connect(monkeypatch, [0, 1], model, optimizer)
     session.next_window()
-    session.backend._state._fetch = send_state
+    servers.worker.await_optimizer = send_state
     copied = pickle.loads(pickle.dumps(optimizer))
     weight = copied.param_groups[0]["params"][0]
     assert copied.state[weight]["exp_avg"].equal(torch.full_like(weight, 3)) and not optimizer.state

@@ -50,7 +50,6 @@ from paceline._state.replica import Replica
 from paceline._worker import Answer
 
 _MAX_DIAGNOSTIC = 500  # Characters. protocol::Finding allows 2000 bytes.
-_FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
 _LAST_PULL_WAITS = 30  # Waits of 100 ms for the last step's weights, before the script fetches them.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 _LATE_UPDATE = (
@@ -117,7 +116,7 @@ class PolicyBackend:
             overlaps=not enrollment.is_decoded,
         )
         self._guard = WeightGuard(replica.model, self._tables, self._read_sent, report_difference)
-        self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
+        self._state = PolicyState(self._worker, settings, replica, self._servers)
         self.share_notes, self.take_notes = self._state.share_notes, self._state.take_notes
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
         self._audits = PolicyAudits(self._worker, settings, enrollment, replica.scales_loss, self.report)
@@ -532,14 +531,6 @@ class PolicyBackend:
                     self._worker.done()
                 case _:
                     return answer
-
-    def _fetch_optimizer(self, vectors: torch.Tensor, scalars: torch.Tensor) -> bool:
-        self._worker.fetch_optimizer()
-        deadline, answer = time.monotonic() + _FETCH_TIMEOUT, Answer.WAIT
-        while answer is Answer.WAIT and time.monotonic() < deadline:
-            saving.publish_wait()
-            answer = self._worker.await_optimizer(to_dlpack(vectors), to_dlpack(scalars))
-        return answer is Answer.RETURN
 
     def _read_sent(self, offset: int, out: torch.Tensor) -> bool:
         return self._worker.read(offset, to_dlpack(out))

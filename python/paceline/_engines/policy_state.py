@@ -12,17 +12,18 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
 import torch
 from torch.optim import Optimizer
+from torch.utils.dlpack import to_dlpack
 
 from paceline import _copies
 from paceline._base import advice
 from paceline._base.environment import Settings
 from paceline._base.process import logger
-from paceline._engines import bnb_adam
+from paceline._engines import bnb_adam, pull
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._state import state
 from paceline._state.replica import Replica, read_snapshot
@@ -33,20 +34,10 @@ _MIN_STEP_BYTES = 2**20  # Any step costs as much time as sending these bytes.
 
 
 class PolicyState:
-    """Moves state between a script and its run.
+    """Moves state between a script and its run."""
 
-    `fetch` fills the tensors of `ServerOptimizer.empty_state`, or returns False.
-    """
-
-    def __init__(
-        self,
-        worker: PolicyWorker,
-        settings: Settings,
-        replica: Replica,
-        servers: ServerOptimizer,
-        fetch: Callable[[torch.Tensor, torch.Tensor], bool],
-    ) -> None:
-        self._worker, self._replica, self._servers, self._fetch = worker, replica, servers, fetch
+    def __init__(self, worker: PolicyWorker, settings: Settings, replica: Replica, servers: ServerOptimizer) -> None:
+        self._worker, self._replica, self._servers = worker, replica, servers
         self._folder = settings.folder
         self._is_sound = False  # Whether the replica may replace the state that the run has.
         self.is_wanted = False  # Whether the run waits for the state.
@@ -182,7 +173,7 @@ class PolicyState:
 
     def _fetch_state(self, optimizer: Optimizer) -> dict[int, Mapping[str, object]]:
         vectors, scalars = self._servers.empty_state()
-        if self._fetch(vectors, scalars):
+        if pull.fetch(self._worker, lambda: self._worker.await_optimizer(to_dlpack(vectors), to_dlpack(scalars))):
             return self._servers.import_state(optimizer, vectors, scalars)
         logger.warning(
             "paceline: warning: the servers have not sent the optimizer's state, "

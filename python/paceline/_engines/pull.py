@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 
 import torch
 from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat
-from paceline._base import transfers
+from paceline._base import saving, transfers
 from paceline._state.chunks import Chunk, chunks_of, transfer_dtype
 from paceline._state.kernel_pass import KernelPass
 from paceline._state.tensors import FlatModel
 from paceline._state.values import bits_of
-from paceline._worker import PolicyWorker
+from paceline._worker import Answer, PolicyWorker
+
+_FETCH_TIMEOUT = 600.0  # Seconds for the servers to send their state.
+
+
+def fetch(worker: PolicyWorker, await_copy: Callable[[], Answer]) -> bool:
+    """Asks the servers for their weights and their optimizer's state. Returns False unless `await_copy` gets them."""
+    worker.fetch_optimizer()
+    deadline, answer = time.monotonic() + _FETCH_TIMEOUT, Answer.WAIT
+    while answer is Answer.WAIT and time.monotonic() < deadline:
+        saving.publish_wait()
+        answer = await_copy()
+    return answer is Answer.RETURN
 
 
 def store(worker: PolicyWorker, model: FlatModel) -> list[int]:

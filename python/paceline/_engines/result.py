@@ -10,6 +10,7 @@ from torch.utils.dlpack import to_dlpack
 from paceline._base import process, saving
 from paceline._base.backend import ENDLESS, Result
 from paceline._base.environment import Settings
+from paceline._engines import pull
 from paceline._state.replica import Replica
 from paceline._worker import Answer, PolicyWorker
 
@@ -53,13 +54,9 @@ class TrainingResult:
 
     def fetch_weights(self) -> bool:
         """Writes the servers' weights into the model. Returns False if they do not arrive."""
-        model, deadline, answer = self._replica.model, time.monotonic() + _TIMEOUT, Answer.WAIT
+        model = self._replica.model
         vector = torch.empty(model.size, dtype=torch.float32, device="cpu")
-        self._worker.fetch_optimizer()
-        while answer is Answer.WAIT and time.monotonic() < deadline:
-            saving.publish_wait()
-            answer = self._worker.await_parameters(to_dlpack(vector))
-        if answer is not Answer.RETURN:
+        if not pull.fetch(self._worker, lambda: self._worker.await_parameters(to_dlpack(vector))):
             return False
         model.write(model.view(vector))
         self._replica.mark_refreshed()
