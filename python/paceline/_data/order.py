@@ -17,7 +17,8 @@ from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, Itera
 from paceline import _compat, _patches
 from paceline._data.generators import Generators, GeneratorState
 from paceline._data.persistence import take_over
-from paceline._data.samplers import Attributes, SamplerAttributes, SecondPass, copy_batch, keys_in, name_of_adaptive
+from paceline._data.rows import copy_value
+from paceline._data.samplers import Attributes, SamplerAttributes, SecondPass, keys_in, name_of_adaptive
 from paceline.errors import InvalidArgument
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
@@ -324,13 +325,11 @@ class Order(Seeds):
                 self._set_epoch(epoch, epoch + self._epoch_shift)  # It may seed a generator.
                 before, helpers = own.read(), own.read_helpers()
                 unused = Generators().digest()
-                unshuffled = torch.Generator(self._generator.device).set_state(self._generator.get_state())
                 draws_seed = self._draws_seed if epoch <= first else self._draws_seed_again
+                unshuffled = self._state_after_seed() if draws_seed else self._generator.get_state()
                 iterator = self._iterate(epoch, draws_seed)
-                if draws_seed:
-                    _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
-                self.shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
+                self.shuffles = not torch.equal(unshuffled, self._generator.get_state())
                 self.used_generators |= {
                     number for number, digest in enumerate(Generators().digest()) if digest != unused[number]
                 }
@@ -362,7 +361,8 @@ class Order(Seeds):
     def _read(self, iterator: Iterator[object]) -> list[object]:
         bound = _ENDLESS_FACTOR * self._own_length
         limit = self._limit if self._max_batches else bound
-        batches = list(map(copy_batch, itertools.islice(iterator, limit)))[: self._max_batches]
+        # A sampler may fill the same list or array again for its next batch.
+        batches = list(map(copy_value, itertools.islice(iterator, limit)))[: self._max_batches]
         if not 0 < len(batches) < bound:
             raise InvalidArgument(
                 f"the loader's sampler says {self._own_length} batches, "

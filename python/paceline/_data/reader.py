@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader, Dataset
 
 from paceline import _compat, _compat_torchdata, _patches
 from paceline._base.backend import ENDLESS
-from paceline._data import contrast
+from paceline._data import contrast, rows
 from paceline._data.division import SeededBatch
 from paceline._data.draws import call_seeded
 from paceline._data.generators import Generators, mix_seed
@@ -86,7 +86,7 @@ def copy_of(sample: Any) -> Any:
         return type(sample)(map(copy_of, sample))
     if type(sample) is dict:
         return {key: copy_of(field) for key, field in sample.items()}
-    return sample.clone() if isinstance(sample, torch.Tensor) else copy.copy(sample)
+    return rows.copy_value(sample)
 
 
 def repeatable(loader: DataLoader[object]) -> DataLoader[object]:

@@ -36,7 +36,7 @@ def split(batch: object) -> list[Row]:
 
     The whole batch is one row if its parts differ in their first dimension, or if it has an object of another kind.
     """
-    batch = _map(_copy, batch)
+    batch = _map(copy_value, batch)
     leaves = _leaves(batch)
     columns = [leaf for leaf in leaves if not _is_single(leaf)]
     lengths = {len(column) if _has_rows(column) else 0 for column in columns}
@@ -56,7 +56,7 @@ def joinable(rows: Sequence[Row]) -> list[Row]:
 def join(rows: Sequence[Row]) -> Any:
     """Returns a new batch of these rows, on their device. They must be `joinable`."""
     if rows[0].whole.layout is None:
-        return _map(_copy, rows[0].whole.batch)
+        return _map(copy_value, rows[0].whole.batch)
     wholes: list[_Whole] = []
     spans: list[slice] = []
     for whole, number in rows:
@@ -68,7 +68,7 @@ def join(rows: Sequence[Row]) -> Any:
 
     def concatenate(*columns: Any) -> Any:
         if _is_single(columns[0]):
-            return _copy(columns[0])
+            return copy_value(columns[0])
         pieces = [column[span] for column, span in zip(columns, spans)]
         if isinstance(columns[0], torch.Tensor):
             return torch.cat(pieces)
@@ -96,7 +96,7 @@ def _has_rows(leaf: object) -> bool:
     return type(leaf) is list and all(isinstance(value, _SINGLE) for value in leaf)
 
 
-def _copy(leaf: object) -> object:
+def copy_value(leaf: object) -> object:
     return leaf.clone() if isinstance(leaf, torch.Tensor) else copy.copy(leaf)
 
 

@@ -47,11 +47,6 @@ def name_of_adaptive(*sources: object) -> str:
     return ""
 
 
-def copy_batch(batch: object) -> object:
-    """A sampler may fill the same list or array again for its next batch."""
-    return batch.clone() if isinstance(batch, torch.Tensor) else copy.copy(batch)
-
-
 def keys_in(batch: Any) -> list[int | float | str]:
     """Returns the numbers and texts in a batch of indices, whichever containers and number types it has."""
     if isinstance(batch, (int, float, str)):
