@@ -39,27 +39,6 @@ from paceline._step import resume, telemetry
 from paceline._step.session import current, shared_files
 from paceline.errors import InvalidArgument
 
-__all__ = [
-    "Optimizer",
-    "batch_size",
-    "epoch_loss",
-    "epochs",
-    "is_main",
-    "log",
-    "metrics",
-    "partitioned",
-    "prepare",
-    "rank",
-    "register_average",
-    "save",
-    "should_step",
-    "size",
-    "state",
-    "status",
-    "steps",
-    "weight",
-]
-
 OptimizerT = TypeVar("OptimizerT", bound=torch.optim.Optimizer)
 
 
