@@ -375,19 +375,16 @@ def watch_cross_entropy(callback: Callable[..., None]) -> None:
         return call
 
     for name in ("cross_entropy_loss", "nll_loss_nd"):
-        _replace_operator(_patches.LOSSES, torch._C._nn, name, wrap(getattr(torch._C._nn, name)))
+        wrapper = wrap(getattr(torch._C._nn, name))
+        _patches.LOSSES.replace(torch._C._nn, name, wrapper)
+        if hasattr(torch.jit, "script"):  # PyTorch 2.16 has removed TorchScript's compiler.
+            torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
 
 
 def _is_recorded(loss: object) -> bool:
     if is_tracing() or type(loss) is not torch.Tensor:
         return False
     return torch.is_grad_enabled() and not torch._C._are_functorch_transforms_active()
-
-
-def _replace_operator(patch: _patches.Patch, owner: object, name: str, wrapper: Callable[..., object]) -> None:
-    patch.replace(owner, name, wrapper)
-    if hasattr(torch.jit, "script"):  # PyTorch 2.16 has removed TorchScript's compiler.
-        torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
 
 
 def forward_hooks(model: torch.nn.Module) -> list[Callable[..., object]]:
