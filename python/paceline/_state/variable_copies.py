@@ -94,21 +94,10 @@ def copy_of(values: Values) -> Callable[[], Values]:
 
     Each tensor is cloned, because nothing shows a write through `.data` or NumPy.
     """
-    tensors: list[torch.Tensor] = []
-
-    def reduce(value: object) -> Any:
-        if isinstance(value, torch.Tensor):
-            tensors.append(value.detach().clone())
-            return _stored_tensor, (len(tensors) - 1,)
-        if isinstance(value, collections.defaultdict):  # Its factory may be a lambda. `refill` keeps the script's.
-            return dict, (), None, None, iter(value.items())
-        return NotImplemented
-
     file = io.BytesIO()
-    pickler = _Pickler(file)
-    pickler.reduce = reduce
+    tensors: list[torch.Tensor] = []
     try:
-        pickler.dump(values)
+        _Pickler(file, tensors).dump(values)
     except Exception:  # An object's own methods can raise anything.
         for name, value in (item for group in values for item in group.items()):
             variables.check(name, value)
@@ -121,10 +110,17 @@ def _stored_tensor(_number: int) -> None:
 
 
 class _Pickler(pickle.Pickler):
-    reduce: Callable[[object], Any]
+    def __init__(self, file: io.BytesIO, tensors: list[torch.Tensor]) -> None:
+        super().__init__(file)
+        self._tensors = tensors
 
     def reducer_override(self, obj: object) -> Any:
-        return self.reduce(obj)
+        if isinstance(obj, torch.Tensor):
+            self._tensors.append(obj.detach().clone())
+            return _stored_tensor, (len(self._tensors) - 1,)
+        if isinstance(obj, collections.defaultdict):  # Its factory may be a lambda. `refill` keeps the script's.
+            return dict, (), None, None, iter(obj.items())
+        return NotImplemented
 
 
 class _Unpickler(pickle.Unpickler):
