@@ -20,8 +20,9 @@ _MAX_UNDECIDED = 3  # Copies of steps about which the main script has said nothi
 class BestWeights:
     """`best_step` returns the step of the framework's best checkpoint, or None without one."""
 
-    def __init__(self, session: Session, best_step: Callable[[], int | None]) -> None:
-        self._session, self._best_step = session, best_step
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.best_step: Callable[[], int | None] = lambda: None
         self._copies: dict[int, torch.Tensor] = {}  # Flat weights, by their step.
         self.step: int | None = None  # After `end_training`: the best step, if this script has a copy of it.
 
@@ -35,7 +36,7 @@ class BestWeights:
         """The main script may have saved the weights of this step."""
         step, channel = self._session.progress.step, self._channel
         if self._session.settings.is_main_now:
-            return channel.announce(Result(step, self._best_step()))
+            return channel.announce(Result(step, self.best_step()))
         result = channel.latest() or Result(0)
         if step not in self._copies and not self._session.cursor.is_behind:
             self._copies[step] = self._read()
@@ -47,7 +48,7 @@ class BestWeights:
         session = self._session
         result = None if session.settings.is_main_now else self._channel.await_final()
         if result is None:
-            return self._channel.announce(Result(session.progress.step, self._best_step(), is_final=True))
+            return self._channel.announce(Result(session.progress.step, self.best_step(), is_final=True))
         if result.best_step == result.step:
             self._copies[result.step] = self._read()
         self._copies = {one: copy for one, copy in self._copies.items() if one == result.best_step}

@@ -88,9 +88,7 @@ class Feeder:
         self.before_window: Callable[[], None] = lambda: None
         # Gets the loop's next epoch, and may name an earlier one.
         self.pass_epochs: Callable[[int], int] = lambda epoch: epoch
-        # Returns the step of the checkpoint that the framework would load after the training, if there is one.
-        self.best_step: Callable[[], int | None] = lambda: None
-        self.best = BestWeights(session, lambda: self.best_step())
+        self.best = BestWeights(session)
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:

@@ -15,7 +15,7 @@ class BestCheckpoint:
         self._trainer, self._feeder = trainer, feeder
         self._steps: dict[str, int] = {}  # Steps of this process's checkpoints, by their paths.
         self._has_ended = self._is_writing = False
-        feeder.best_step = self._best_step
+        feeder.best.best_step = self._best_step
 
     @property
     def writes_here(self) -> bool:

@@ -302,7 +302,7 @@ class _Training:
         self._evaluation = SharedEvaluation(trainer, session, self._ignore_keys)
         decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
-        self._feeder.best_step = self._best_step
+        self._feeder.best.best_step = self._best_step
         if args.metric_for_best_model:
             decisions.add("TrainerState", BestModel(state, folder))
         for callback in trainer.callback_handler.callbacks:
