@@ -37,6 +37,7 @@ class OldFiles:
         self._folder, self._warnings, self.process_start = folder, 0, time.time_ns()
         self._since = 0  # Time before which a file is older, in nanoseconds. With 0 the hook is off.
         self._kept: set[tuple[str, int, int]] = set()
+        self._known_copies: set[str] = set()  # Those that this worker has made or named.
         self._unsettled: dict[str, list[tuple[str, int, str]]] = {}  # By folder: a file, its `st_ctime_ns`, its copy.
         self.paused_threads: list[int] = []
         self.on_append: Callable[[str], object] = lambda _: None
@@ -110,7 +111,9 @@ class OldFiles:
     def keep(self, name: str, since: int = 0, may_link: bool = False) -> None:
         """Call it before the file changes. A link will do if another file takes its place."""
         found, folder = self.find(name, since), os.path.dirname(name)
-        if not found or (name, found.st_ino, found.st_mtime_ns) in self._kept or not os.access(folder, os.W_OK):
+        if not found:
+            return self._name_copies_of_others(name, max(since, self._since))
+        if (name, found.st_ino, found.st_mtime_ns) in self._kept or not os.access(folder, os.W_OK):
             return
         with self.paused(), tempfile.TemporaryDirectory(".part", ".paceline-", folder) as private:
             draft = os.path.join(private, "copy")
@@ -119,6 +122,7 @@ class OldFiles:
                     copystat(name, copyfile(name, draft))
                 if self.find(name, since) and (copy := _publish(draft, name)):
                     self._unsettled.setdefault(folder, []).append((name, found.st_ctime_ns, copy))
+                    self._known_copies.add(copy)
                 unlink(self._marker(found))
         self._kept.add((name, found.st_ino, found.st_mtime_ns))
 
@@ -132,15 +136,31 @@ class OldFiles:
                     self.mark(name)
                     unlink(copy)
                     continue
-            self._warnings += 1
-            if self._warnings <= _WARNINGS:
-                end = ". Further files get no such message" if self._warnings == _WARNINGS else ""
-                logging.getLogger("paceline").warning(_WARNING, name, os.path.basename(copy), end)
+            self._warn(name, copy)
+
+    def _name_copies_of_others(self, name: str, since: int) -> None:
+        """Another worker may have changed the file first, and users see only the main worker's warnings."""
+        for copy in _copies_of(name) if since else []:
+            with contextlib.suppress(OSError):
+                is_new = copy not in self._known_copies and os.stat(copy).st_ctime_ns >= since
+                if is_new and not filecmp.cmp(name, copy, shallow=False):
+                    self._known_copies.add(copy)
+                    self._warn(name, copy)
+
+    def _warn(self, name: str, copy: str) -> None:
+        self._warnings += 1
+        if self._warnings <= _WARNINGS:
+            end = ". Further files get no such message" if self._warnings == _WARNINGS else ""
+            logging.getLogger("paceline").warning(_WARNING, name, os.path.basename(copy), end)
+
+
+def _copies_of(name: str) -> list[str]:
+    return [f"{name}.old{number}" for number in range(1, _COPIES + 1)]
 
 
 def _publish(draft: str, name: str) -> str:
     """Returns the copy's name, or an empty string if another worker or an earlier resume has kept these bytes."""
-    for copy in (f"{name}.old{number}" for number in range(1, _COPIES + 1)):
+    for copy in _copies_of(name):
         if _try_link(draft, copy):
             return copy
         if not os.path.exists(copy):  # The file system has no links.
