@@ -86,7 +86,8 @@ def doubts(outcome):
 
 def _changes_by_lateness(case):
     """Returns the doubts with which late or lost workers may change the result of a healthy script."""
-    return _DOUBTS_OF_LATENESS | ({"guessed_order"} if case.draws_order_globally else set())
+    may_guess = case.draws_order_globally and case.day not in ("calm", "resume", "resume_new_code", "resume_new_rate")
+    return _DOUBTS_OF_LATENESS | ({"guessed_order"} if may_guess else set())
 
 
 def _check_environment(alone, shared):

@@ -71,7 +71,7 @@ elif LOOP == "own data":
     while state.step < STEPS:
         train(lambda: x[: paceline.batch_size(12)], state.step)
 else:
-    source = list(x.split(12)) if LOOP == "list" else torch.utils.data.DataLoader(x, 12)
+    source = list(x.split(12)) if LOOP == "list" else torch.utils.data.DataLoader(x, 12, LOOP == "shuffled")
     model, optimizer, batches = paceline.prepare(model, optimizer, source)
     for epoch in (range if LOOP == "range" else paceline.epochs)(STEPS // 4):
         with open(f"epochs-{paceline.rank()}", "a") as file:
@@ -79,6 +79,8 @@ else:
         state.epochs.append(f"begin {epoch}")
         for rows in batches:
             train(lambda: rows, state.step)
+        if LOOP == "shuffled":  # A validation's loader draws a seed, which decides the next shuffle.
+            list(torch.utils.data.DataLoader(x, 48))
         state.epochs.append(f"end {epoch}")
 if paceline.is_main():
     pathlib.Path("result.json").write_text(json.dumps(vars(state)))
@@ -131,6 +133,7 @@ def test_the_loop_survives_a_lost_worker_and_a_lost_main_worker(tmp_path, engine
     "engine, loop, workers",
     [
         ("lockstep", "while", 1),
+        ("lockstep", "shuffled", 1),
         ("bsp", "list", 2),
         pytest.param("bsp", "steps", 2, marks=pytest.mark.full),
         pytest.param("lockstep", "list", 2, marks=pytest.mark.full),
@@ -158,6 +161,13 @@ def test_a_resume_that_would_replay_an_epoch_is_refused_and_a_longer_one_repeats
     assert refused.returncode != 0 and "paceline.epochs(N)" in refused.stderr, refused.stderr
     done = run(tmp_path, ["--resume", "latest"], LOOP="loader", STEPS="16")
     check_like_plain_python(tmp_path, done, LOOP="loader", STEPS="16")
+
+
+@pytest.mark.parametrize("steps", ["4", pytest.param("8", marks=pytest.mark.full)])
+def test_a_longer_resume_has_the_shuffle_that_follows_the_last_validation(tmp_path, steps):
+    assert run(tmp_path, ["-np", 1], LOOP="shuffled", STEPS=steps).returncode == 0
+    done = run(tmp_path, ["--resume", "latest"], LOOP="shuffled", STEPS="16")
+    check_like_plain_python(tmp_path, done, LOOP="shuffled", STEPS="16")
 
 
 @pytest.mark.parametrize("limit", [6, pytest.param(8, marks=pytest.mark.full)])

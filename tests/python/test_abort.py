@@ -147,4 +147,4 @@ def test_an_abort_that_drops_kept_gradients_is_not_exact():
 def test_a_guessed_order_is_not_called_exact():
     run = FakeRun(lambda _: [5, 3], replays={20: 0})
     torch.testing.assert_close(run.train(Script(), 2)[1], Script()(None), rtol=1e-4, atol=1e-5)
-    assert (Effect.DIFFERENCE, "guessed_order") in run.findings
+    assert (Effect.UNCHECKED, "guessed_order") in run.findings

@@ -467,6 +467,8 @@ class Cursor:
     # ---- epochs ----
 
     def begin_epoch(self, epoch: int) -> None:
+        if self._is_attached and self.is_behind:
+            self._seed_agreement.skip_epochs()
         is_ahead_of_replica = epoch > self.epoch > self.progress.epoch
         if not self._is_attached:
             self.progress.epoch = epoch

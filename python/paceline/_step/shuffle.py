@@ -30,10 +30,14 @@ class SeedAgreement:
         self._earlier_count, self._count, self._was_main = self._count, count, is_main
         self._has_taken_part = False
 
+    def skip_epochs(self) -> None:
+        """The run is further than this script, as after a resume. So the script may miss the last validation."""
+        self._was_main = False
+
     def end_epoch(self, agreed: int, shuffles: bool) -> None:
         """A main worker that has been idle learns only from the replica which number the others have taken."""
         if shuffles and not self._has_taken_part and self._known not in (None, agreed):
-            self._report_guess()
+            self._report_guess(Effect.DIFFERENCE, "differs")
 
     def agree(self, assignment: Assignment, last: int, shuffles: bool) -> int | None:
         """Returns the number for this epoch, or None if the exchange fails. `last` is that of the epoch before."""
@@ -50,7 +54,7 @@ class SeedAgreement:
         if flags.certainty == Certainty.KNOWN:
             self._known = int(flags.seeds)
         elif flags.certainty == Certainty.NONE and last and shuffles:
-            self._report_guess()
+            self._report_guess(Effect.UNCHECKED, "may differ")
         return last if flags.certainty == Certainty.NONE else int(flags.seeds)
 
     def _own_flags(self, last: int) -> StepFlags:
@@ -59,11 +63,9 @@ class SeedAgreement:
         validates = self._earlier_count == last or self._count >= last  # Otherwise it has counted too few before.
         return StepFlags(certainty=Certainty.COUNTED, seeds=self._count) if validates else StepFlags()
 
-    def _report_guess(self) -> None:
+    def _report_guess(self, effect: Effect, verb: str) -> None:
         text = (
-            "the shuffle may differ from that alone, because it depends on the validation of a main worker that "
-            "missed an epoch's start"
+            f"an epoch's shuffle {verb} from that of plain Python, because it depends on a validation that the run "
+            "has not seen. Give the training loader its own torch.Generator"
         )
-        self._backend.report(
-            Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator"
-        )
+        self._backend.report(effect, "guessed_order", text)
