@@ -62,8 +62,8 @@ struct Handlers {
 
 // The counters start when the transport is made. Any thread may read them.
 struct Counters {
-  std::atomic<std::uint64_t> unauthenticated =
-      0;                                 // Incoming connections that did not prove the secret.
+  // Incoming connections that did not prove the secret.
+  std::atomic<std::uint64_t> unauthenticated = 0;
   std::atomic<std::uint64_t> links = 0;  // Authenticated connections.
   std::atomic<std::uint64_t> bytes_in = 0;
   std::atomic<std::uint64_t> bytes_out = 0;
