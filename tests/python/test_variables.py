@@ -165,6 +165,25 @@ def test_each_accepted_value_reaches_another_worker_unchanged(seed):
     assert repr(received.read()) == plain and (received.position, received.place) == ((0, 1, 2), Place.AT_BATCH)
 
 
+class Window(collections.deque):
+    pass
+
+
+def test_a_window_of_numpys_flags_reaches_another_worker():
+    value = collections.deque([numpy.float64(1) > 0], 3)
+    sent = Copy(Position(0, 1, 2), Place.AT_BATCH, copy_of([vars(paceline.state(value=value))]))
+    received = Copy.from_state_dict(states.load(states.unpack(states.pack(sent.state_dict()))))
+    assert received.read() == [{"value": value}]
+
+
+@pytest.mark.parametrize(
+    "value", [numpy.ones(1, numpy.longdouble), numpy.ones(1, ">f4"), numpy.longdouble(1), Window()]
+)
+def test_a_value_that_would_not_reach_another_worker_is_refused(value):
+    with pytest.raises(paceline.errors.InvalidArgument, match="cannot keep value"):
+        paceline.state(value=value)
+
+
 def test_a_copy_does_not_follow_a_later_change_of_a_tensor():
     values = [{"total": torch.zeros(2)}]
     first = copy_of(values)

@@ -26,7 +26,7 @@ import logging
 import math
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeGuard, TypeVar
 
 import numpy
 import torch
@@ -62,6 +62,7 @@ _NOT_STATE = (
     Dataset,
     logging.Logger,
 )
+NUMBERS = (int, float, numpy.integer, numpy.float16, numpy.float32, numpy.bool_)  # NumPy's float64 is a float.
 MACHINE_OPTIONS = ("params", "param_names", "fused", "foreach", "capturable", "differentiable")
 # PyTorch's own attributes.
 _OF_OPTIMIZERS, _OF_MODULES = {"defaults", "state", "grad_scale", "found_inf"}, set(vars(torch.nn.Module()))
@@ -134,9 +135,12 @@ def _dense_bytes(tensor: torch.Tensor) -> int:
 
 
 def _are_numbers(values: Iterable[object]) -> bool:
-    return all(
-        isinstance(value, (int, float, numpy.integer, numpy.floating, torch.Tensor, _Stored)) for value in values
-    )
+    return all(isinstance(value, (*NUMBERS, torch.Tensor, _Stored)) for value in values)
+
+
+def is_plain_array(value: object) -> TypeGuard[numpy.ndarray[Any, Any]]:
+    """Says whether it is an array that `pack` can send."""
+    return type(value) is numpy.ndarray and f"torch.{value.dtype}" in _DTYPES
 
 
 def _fingerprint(value: object) -> int:
@@ -183,7 +187,7 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
             return {kind: [[encode(key), encode(child)] for key, child in value.items()]}
         if isinstance(value, (list, tuple)):
             return {"list" if isinstance(value, list) else "tuple": [encode(child) for child in value]}
-        if type(value) is numpy.ndarray and f"torch.{value.dtype}" in _DTYPES:
+        if is_plain_array(value):
             tensors.append(torch.from_numpy(value.copy()))
             return {"array": [f"torch.{value.dtype}", list(value.shape), None]}
         if type(value) is collections.deque and _are_numbers(value):

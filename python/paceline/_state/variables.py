@@ -11,28 +11,26 @@ import types
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-import numpy
 import torch
 
+from paceline._state.state import NUMBERS, is_plain_array
 from paceline.errors import InvalidArgument
 
 UNSET = object()  # Value of a variable that does not exist yet.
 
 _MAX_DEPTH = 32
-_NUMBERS = (int, float, numpy.integer, numpy.floating, numpy.bool_)
 _MAPPINGS = (dict, collections.OrderedDict, collections.defaultdict, collections.Counter)
 _FIX = "keep only numbers, strings, tensors and arrays there, and lists, tuples and dicts of these"
 
 
 def check(name: str, value: object, depth: int = 0) -> None:
     """Raises InvalidArgument unless `state.pack` can send the value."""
-    if value is None or isinstance(value, (str, *_NUMBERS)):
+    if value is None or isinstance(value, (str, *NUMBERS)) or is_plain_array(value):
         return
     if isinstance(value, torch.Tensor) and not value.is_complex() and value.layout is torch.strided:
         return
-    if type(value) is numpy.ndarray and value.dtype.kind in "biuf":
-        return
-    if isinstance(value, (set, collections.deque)) and all(isinstance(item, _NUMBERS) for item in value):
+    is_collection = type(value) in (set, collections.deque)  # A subclass would arrive as another type.
+    if is_collection and isinstance(value, Iterable) and all(isinstance(item, NUMBERS) for item in value):
         return
     if depth == _MAX_DEPTH:
         raise InvalidArgument(f"paceline.state() cannot keep {name.partition('[')[0]}, which contains itself", _FIX)
@@ -146,7 +144,7 @@ def growth_of(state: State, name: str) -> Any:
 
 def discard(state: State, name: str, kept: object, value: object) -> None:
     """Leaves a variable at `kept`, although the script has assigned `value`."""
-    if kept is None or kept is UNSET or (isinstance(kept, _NUMBERS) and kept == 0):
+    if kept is None or kept is UNSET or (isinstance(kept, NUMBERS) and kept == 0):
         vars(state).pop(name, None)
         state._provisional[name] = _Provisional(kept, value, _script_lines())
     else:
