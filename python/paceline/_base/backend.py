@@ -66,7 +66,7 @@ class Enrollment:
     checked_batch: int = 0
     phase: Phase = Phase()
     auditing: Auditing = Auditing()
-    # Result of `Batching.to_json`, and the number of the training that it is for.
+    # The fields of a `Batching`, and the number of the training that it is for.
     batching: dict[str, object] | None = None
     reads_ahead: int = 0  # Windows that the loader reads ahead.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
