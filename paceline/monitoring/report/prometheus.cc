@@ -132,7 +132,7 @@ void export_alerts(const Json& status, Exposition& out) {
   if (!field(status, "alerts").is_array()) return;
   // A series that exists before its first alert lets Prometheus see the rise.
   std::map<std::string, double> active;
-  for (const char* kind : {"silent", "lost", "loss", "checkpoint", "network", "partition",
+  for (const char* kind : {"silent", "lost", "loss", "checkpoint", "network", "partition", "holder",
                            "last_copy", "majority", "outdated"})
     active[kind] = 0;
   for (const Json& alert : list(status, "alerts"))

@@ -89,7 +89,7 @@ AlertLog::AlertLog(const Json& before) {
       if (number(each, "step")) failure_steps_[*at] = whole_number(each, "step");
     }
     if (kind != "silent" && kind != "loss" && kind != "checkpoint" && kind != "network" &&
-        kind != "partition" && kind != "last_copy")
+        kind != "partition" && kind != "holder" && kind != "last_copy")
       continue;
     StatusAlert alert{.kind = kind,
                       .text = text(each, "text"),

@@ -527,6 +527,12 @@ TEST_F(PartitionedObserverTest, ALastCopyIsAnAlertUnderEachCoordinatorUntilACopy
   EXPECT_THAT(active(), IsEmpty());
 }
 
+TEST_F(PartitionedObserverTest, SilentHoldersAreAnAlertLikeTheOthers) {
+  EXPECT_THAT(prometheus_text(frame_.status, 0), HasSubstr(R"(alerts{kind="holder"} 0)"));
+  const Json alert = {{"kind", "holder"}, {"text", "the run waits"}, {"active", true}};
+  EXPECT_TRUE(AlertLog(Json{{"alerts", Json::array({alert})}}).is_active("holder"));
+}
+
 TEST_F(PartitionedObserverTest, ARunThatWaitsForAPartitionShowsNoSpeed) {
   stats_.partitions[1] = {"south", 70};
   pass(4s, 0);
