@@ -72,15 +72,16 @@ def test_two_workers_that_change_one_file_keep_its_true_content_once(old, tmp_pa
     assert contents() == {"log": "own", "log.old1": "old"}
 
 
+@pytest.mark.parametrize("is_saved", [True, False])
 @pytest.mark.parametrize(("text", "warnings"), [("other", 1), ("old", 0)])
-def test_a_worker_names_the_copy_that_another_worker_has_made(old, tmp_path, caplog, text, warnings):
+def test_a_worker_names_the_copy_that_another_worker_has_made(old, tmp_path, caplog, text, warnings, is_saved):
     """Users see only the main worker's output."""
-    old.close()
     other, name = old_files.OldFiles(str(tmp_path / "run")), os.path.abspath(LOG)
-    other.keep(name, since=2 * 10**9)
-    LOG.write_text(text)
+    with old.paused():
+        other.keep(name, since=2 * 10**9)
+        LOG.write_text(text)
     for _ in range(2):
-        old.keep(name, since=2 * 10**9)
+        old.keep(name) if is_saved else LOG.write_text(text)
     assert caplog.text.count("is now log.old1") == warnings
     other.close()
 

@@ -84,6 +84,8 @@ class OldFiles:
                 self.on_append(name)
             elif flags & os.O_TRUNC or found.st_size <= _MAX_UPDATED_BYTES:
                 self.keep(name)
+        elif not found and flags & os.O_TRUNC:
+            self._name_copies_of_others(name, self._since)
 
     def is_internal(self, name: str) -> bool:
         """Libraries have their files in the declared caches, and in the hidden folders of the user's home."""
