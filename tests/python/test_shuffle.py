@@ -3,6 +3,7 @@
 import types
 
 import pytest
+from paceline._base.backend import Assignment, Effect
 from paceline._step.shuffle import SeedAgreement
 
 
@@ -14,3 +15,26 @@ def test_a_main_worker_that_is_idle_reports_another_shuffle(agreed, shuffles, ex
         agreement.begin_epoch(count, is_main=True)
     agreement.end_epoch(agreed, shuffles)
     assert kinds == expected
+
+
+def after_a_skip(count):
+    findings = []
+    agreement = SeedAgreement(types.SimpleNamespace(report=lambda effect, *_: findings.append(effect)))
+    agreement.begin_epoch(0, is_main=True)
+    agreement.skip_validation()
+    agreement.begin_epoch(count, is_main=True)
+    return agreement, findings
+
+
+@pytest.mark.parametrize("count, expected", [(0, []), (1, [Effect.DIFFERENCE])])
+def test_a_main_worker_that_skips_epochs_is_a_witness_only_if_it_has_validated(count, expected):
+    agreement, findings = after_a_skip(count)
+    agreement.end_epoch(2, shuffles=True)
+    assert findings == expected
+
+
+@pytest.mark.parametrize("last", [0, 1])
+def test_a_shuffle_after_a_skipped_validation_is_a_guess(last):
+    agreement, findings = after_a_skip(0)
+    assert agreement.agree(Assignment(4, "alone", []), last, shuffles=True) == last
+    assert findings == [Effect.UNCHECKED]

@@ -53,19 +53,24 @@ def _has_peeked_at_finished_epoch(session: Session, first: int) -> bool:
 
 def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int], None]) -> int:
     """Returns the first epoch from `epoch` on that the run has not left. `peek_at` begins an epoch."""
+
+    def skip_to(later: int) -> None:
+        session.cursor.skip_validation()
+        peek_at(later)
+
     if (
         session.cursor.is_in_epoch
         and session.cursor.epoch + 1 == session.progress.epoch
         and not session.settings.policy
     ):
-        peek_at(session.progress.epoch)  # The replica is from the next epoch's start.
+        skip_to(session.progress.epoch)  # The replica is from the next epoch's start.
     while (session.cursor.is_behind or _has_peeked_at_finished_epoch(session, epoch)) and not session.cursor.is_done:
         if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
             # The script leaves out the epoch that the session has looked at too, and no replica brings its schedulers.
             session.leave_epoch()
             for schedule in session.replica.schedules:
                 schedule.skip_epochs(1)
-        peek_at(session.cursor.run_epoch if session.cursor.is_behind else session.progress.epoch)
+        skip_to(session.cursor.run_epoch if session.cursor.is_behind else session.progress.epoch)
     return max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
 
 

@@ -467,8 +467,6 @@ class Cursor:
     # ---- epochs ----
 
     def begin_epoch(self, epoch: int) -> None:
-        if self._is_attached and self.is_behind:
-            self._seed_agreement.skip_epochs()
         is_ahead_of_replica = epoch > self.epoch > self.progress.epoch
         if not self._is_attached:
             self.progress.epoch = epoch
@@ -479,6 +477,11 @@ class Cursor:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self.audits.begin_epoch()
+
+    def skip_validation(self) -> None:
+        """The script begins its next epoch without the code that ends the one before."""
+        if self._is_attached:
+            self._seed_agreement.skip_validation()
 
     def forget_run_epoch(self) -> None:
         """The run has named its epoch to a script in an earlier phase.

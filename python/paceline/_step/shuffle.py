@@ -23,16 +23,18 @@ class SeedAgreement:
         self._count = self._earlier_count = 0  # This worker's own counts.
         self._known: int | None = None
         self._was_main = self._has_taken_part = False
+        self._will_skip = self._has_skipped = False  # Whether the script leaves out the code before an epoch.
 
     def begin_epoch(self, count: int, is_main: bool) -> None:
         """A worker that has just started or become the main one may have missed the validation."""
-        self._known = count if is_main and self._was_main else None
+        self._has_skipped, self._will_skip = self._will_skip and not count, False
+        self._known = count if is_main and self._was_main and not self._has_skipped else None
         self._earlier_count, self._count, self._was_main = self._count, count, is_main
         self._has_taken_part = False
 
-    def skip_epochs(self) -> None:
-        """The run is further than this script, as after a resume. So the script may miss the last validation."""
-        self._was_main = False
+    def skip_validation(self) -> None:
+        """The script skips to the run's epoch, as after a resume. So a count of 0 says nothing about that epoch."""
+        self._will_skip = True
 
     def end_epoch(self, agreed: int, shuffles: bool) -> None:
         """A main worker that has been idle learns only from the replica which number the others have taken."""
@@ -53,7 +55,7 @@ class SeedAgreement:
             return 0
         if flags.certainty == Certainty.KNOWN:
             self._known = int(flags.seeds)
-        elif flags.certainty == Certainty.NONE and last and shuffles:
+        elif flags.certainty == Certainty.NONE and shuffles:
             self._report_guess(Effect.UNCHECKED, "may differ")
         return last if flags.certainty == Certainty.NONE else int(flags.seeds)
 
@@ -61,7 +63,9 @@ class SeedAgreement:
         if self._known is not None:
             return StepFlags(certainty=Certainty.KNOWN, seeds=self._known)
         validates = self._earlier_count == last or self._count >= last  # Otherwise it has counted too few before.
-        return StepFlags(certainty=Certainty.COUNTED, seeds=self._count) if validates else StepFlags()
+        if validates and not self._has_skipped:
+            return StepFlags(certainty=Certainty.COUNTED, seeds=self._count)
+        return StepFlags()
 
     def _report_guess(self, effect: Effect, verb: str) -> None:
         text = (
