@@ -12,6 +12,7 @@
 #include "paceline/base/bytes.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
+#include "paceline/base/median.h"
 #include "paceline/base/random.h"
 #include "paceline/base/result.h"
 #include "paceline/base/text.h"
@@ -160,6 +161,12 @@ TEST(WorkerTable, KeepsWhatIsSaidOfAnyId) {
     if (each != 0) seen.push_back(each);
   });
   EXPECT_EQ(seen, (std::vector<int>{2, 1, 3, 4, 5, 6})) << "by id, those far out as well";
+}
+
+TEST(LowerMedian, TakesTheSmallerOfTheTwoInTheMiddle) {
+  EXPECT_EQ(lower_median(std::vector{7}), 7);
+  EXPECT_EQ(lower_median(std::vector{9, 1, 5}), 5);
+  EXPECT_EQ(lower_median(std::vector{9, 1, 5, 3}), 3);
 }
 
 }  // namespace base_test

@@ -5,6 +5,7 @@
 #include <set>
 #include <tuple>
 
+#include "paceline/base/median.h"
 #include "paceline/cluster/hosts.h"
 
 namespace paceline::cluster {
@@ -21,8 +22,7 @@ std::set<HostId> well_connected_hosts(const ClusterMap& map) {
     if (host.offer.bytes_per_second > 0) bandwidths.push_back(host.offer.bytes_per_second);
   }
   if (bandwidths.empty()) return hosts;
-  std::ranges::sort(bandwidths);
-  const std::uint64_t median = bandwidths[(bandwidths.size() - 1) / 2];
+  const std::uint64_t median = lower_median(bandwidths);
   std::erase_if(hosts, [&](HostId id) {
     const std::uint64_t bandwidth = map.find(id)->offer.bytes_per_second;
     return bandwidth > 0 && bandwidth < median / kMuchSlower;

@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/base/median.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core {
@@ -82,8 +83,7 @@ void GradientGuard::learn(Measure measure, std::span<const Push> pushes) {
     has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(each.norm);
     if (std::isfinite(each.norm)) peak.add(each.norm);
   }
-  std::ranges::sort(norms);
-  if (!norms.empty()) peak.add(norms[(norms.size() - 1) / 2]);
+  if (!norms.empty()) peak.add(lower_median(norms));
 }
 
 double GradientGuard::limit() const {

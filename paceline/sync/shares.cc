@@ -6,6 +6,8 @@
 #include <numeric>
 #include <utility>
 
+#include "paceline/base/median.h"
+
 namespace paceline::sync {
 namespace {
 
@@ -14,11 +16,6 @@ constexpr std::ptrdiff_t kStepsOfNewSpeed = 3;
 constexpr double kJump = 1.5;  // Ratio between a step and its prediction that counts as a jump.
 constexpr double kMaxJumps = 0.075;  // Share of the steps with a jump, up to which shares follow.
 constexpr double kLongStep = 1;      // seconds. Two such steps are enough to judge a worker.
-
-double lower_median(std::vector<double> values) {
-  std::ranges::sort(values);
-  return values[(values.size() - 1) / 2];
-}
 
 bool are_close(std::uint64_t a, std::uint64_t b) { return 3 * std::max(a, b) < 4 * std::min(a, b); }
 
@@ -126,7 +123,7 @@ bool StepTimer::is_erratic() const { return jumps_ > kMaxJumps; }
 bool StepTimer::has_new_speed() const {
   if (std::ssize(recent_) < 2 * kStepsOfNewSpeed || is_erratic()) return false;
   const auto newest = recent_.end() - kStepsOfNewSpeed;
-  const double usual = lower_median({recent_.begin(), newest});
+  const double usual = lower_median(std::ranges::subrange(recent_.begin(), newest));
   const double margin = 1.1 + 2 * noise_;
   const auto [min_recent, max_recent] = std::minmax_element(newest, recent_.end());
   return *min_recent > usual * margin || *max_recent < usual / margin;

@@ -4,6 +4,7 @@
 #include <numeric>
 #include <utility>
 
+#include "paceline/base/median.h"
 #include "paceline/lockstep/planner/spread.h"
 
 namespace paceline::lockstep {
@@ -19,9 +20,8 @@ void remember(std::vector<double>& recent, double ratio) {
   recent.push_back(ratio);
 }
 
-double median_or(std::vector<double> recent, double guess) {
-  std::ranges::sort(recent);
-  return recent.size() < 3 ? guess : recent[(recent.size() - 1) / 2];
+double median_or(const std::vector<double>& recent, double guess) {
+  return recent.size() < 3 ? guess : lower_median(recent);
 }
 
 }  // namespace

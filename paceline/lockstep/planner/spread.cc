@@ -4,6 +4,7 @@
 #include <cmath>
 #include <map>
 
+#include "paceline/base/median.h"
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/protocol/validate.h"
 
@@ -63,8 +64,7 @@ std::vector<Site> sites_of(std::span<const core::Machine> machines,
 void equalize_links(std::vector<Site>& sites) {
   std::vector<double> all;
   for (const Site& site : sites) all.push_back(site.seconds_per_byte);
-  std::ranges::sort(all);
-  const double usual = all[(all.size() - 1) / 2];
+  const double usual = lower_median(all);
   for (Site& site : sites) {
     if (site.seconds_per_byte < kUnusualLink * usual) site.seconds_per_byte = usual;
   }

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "paceline/base/check.h"
+#include "paceline/base/median.h"
 
 namespace paceline::lockstep {
 
@@ -126,8 +127,7 @@ protocol::Report Stepper::report() {
   report.overhead_nanoseconds = nanoseconds(overhead_);
   report.round_nanoseconds = nanoseconds(round_time_);
   if (times_.empty()) return report;
-  std::ranges::sort(times_);
-  const auto [took, positions] = times_[(times_.size() - 1) / 2];
+  const auto [took, positions] = lower_median(times_);
   report.positions = positions;
   report.step_nanoseconds = nanoseconds(took);
   return report;

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "paceline/base/median.h"
+
 namespace paceline::parameter_server {
 
 bool ResizeCost::observe(double share, double seconds) {
@@ -23,11 +25,6 @@ bool ResizeCost::observe(double share, double seconds) {
   return !is_slow;
 }
 
-double ResizeCost::seconds() const {
-  if (extras_.empty()) return 0;
-  std::vector<double> sorted = extras_;
-  std::ranges::sort(sorted);
-  return sorted[(sorted.size() - 1) / 2];
-}
+double ResizeCost::seconds() const { return extras_.empty() ? 0 : lower_median(extras_); }
 
 }  // namespace paceline::parameter_server

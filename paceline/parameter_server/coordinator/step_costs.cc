@@ -4,6 +4,8 @@
 #include <functional>
 #include <vector>
 
+#include "paceline/base/median.h"
+
 namespace paceline::parameter_server {
 namespace {
 
@@ -13,8 +15,7 @@ constexpr double kMinSizeRatio = 1.3;  // Parts of more similar sizes show only 
 double median_of(const auto& entries, const auto& value_of) {
   std::vector<double> values;
   for (const auto& entry : entries) values.push_back(std::invoke(value_of, entry));
-  std::ranges::sort(values);
-  return values[(values.size() - 1) / 2];
+  return lower_median(values);
 }
 
 }  // namespace

@@ -5,6 +5,8 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/base/median.h"
+
 namespace paceline::parameter_server {
 namespace {
 
@@ -13,12 +15,6 @@ constexpr std::size_t kMaxTimes = 7;
 constexpr int kStepsBetweenProbes = 10;  // A worker is no backup during a probe.
 constexpr double kSurprise = 1.3;  // Ratio to the median that calls for the next probe at once.
 constexpr double kOwnWeight = 2;   // Of a worker's own errors, against those of another worker.
-
-double lower_median(const auto& values) {
-  std::vector<double> sorted(values.begin(), values.end());
-  std::ranges::sort(sorted);
-  return sorted[(sorted.size() - 1) / 2];
-}
 
 void remember(std::deque<double>& times, double seconds) {
   times.push_back(seconds);

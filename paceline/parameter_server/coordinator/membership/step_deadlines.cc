@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/base/median.h"
+
 namespace paceline::parameter_server {
 namespace {
 
@@ -26,9 +28,7 @@ void StepDeadlines::pushed(WorkerId id, Time now) {
   const Duration took = now - std::exchange(worker.released, std::nullopt).value_or(now);
   if (worker.recent.size() == kRecentSteps) worker.recent.erase(worker.recent.begin());
   worker.recent.push_back(took);
-  std::vector<Duration> sorted = worker.recent;
-  std::ranges::sort(sorted);
-  worker.prediction = std::max({took, sorted[(sorted.size() - 1) / 2], Duration{1}});
+  worker.prediction = std::max({took, lower_median(worker.recent), Duration{1}});
   worker.missed = {};
 }
 
