@@ -123,7 +123,7 @@ bool StepTimer::is_erratic() const { return jumps_ > kMaxJumps; }
 bool StepTimer::has_new_speed() const {
   if (std::ssize(recent_) < 2 * kStepsOfNewSpeed || is_erratic()) return false;
   const auto newest = recent_.end() - kStepsOfNewSpeed;
-  const double usual = lower_median(std::ranges::subrange(recent_.begin(), newest));
+  const double usual = lower_median(std::span(recent_.begin(), newest));
   const double margin = 1.1 + 2 * noise_;
   const auto [min_recent, max_recent] = std::minmax_element(newest, recent_.end());
   return *min_recent > usual * margin || *max_recent < usual / margin;
