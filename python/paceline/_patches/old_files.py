@@ -37,7 +37,7 @@ class OldFiles:
         self._folder, self._warnings, self.process_start = folder, 0, time.time_ns()
         self._since = 0  # Time before which a file is older, in nanoseconds. With 0 the hook is off.
         self._kept: set[tuple[str, int, int]] = set()
-        self._known_copies: set[str] = set()  # Those that this worker has made or named.
+        self._known_copies: set[str] = set()  # Copies that this worker has made or warned about.
         self._unsettled: dict[str, list[tuple[str, int, str]]] = {}  # By folder: a file, its `st_ctime_ns`, its copy.
         self.paused_threads: list[int] = []
         self.on_append: Callable[[str], object] = lambda _: None

@@ -139,7 +139,7 @@ def _are_numbers(values: Iterable[object]) -> bool:
 
 
 def is_plain_array(value: object) -> TypeGuard[numpy.ndarray[Any, Any]]:
-    """Says whether it is an array that `pack` can send."""
+    """Says whether the value is an array that `pack` can send."""
     return type(value) is numpy.ndarray and f"torch.{value.dtype}" in _DTYPES
 
 

@@ -479,7 +479,7 @@ class Cursor:
         self.audits.begin_epoch()
 
     def skip_validation(self) -> None:
-        """The script begins its next epoch without the code that ends the one before."""
+        """The script begins its next epoch without running the end of the previous epoch."""
         if self._is_attached:
             self._seed_agreement.skip_validation()
 
